@@ -19,6 +19,7 @@ mod top;
 mod usage;
 mod volume_messages;
 mod volume_moves;
+mod volume_snapshots;
 mod volumes;
 
 use std::{

@@ -129,6 +129,7 @@ async fn probe_early<R: Runtime>(
 }
 
 async fn probe<R: Runtime>(runtime: &R, task: &TaskId, check: &Check, metrics: &Metrics) -> ProbeResult {
+    let _deferred = runtime.defer_snapshots(task).await;
     let (outcome, result) = match &check.probe {
         Probe::Command(command) => run(runtime, task, command, check.timeout).await,
         Probe::Network(probe) => match network::probe(runtime.connect(task, probe.port), probe, check.timeout).await {

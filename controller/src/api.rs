@@ -94,6 +94,7 @@ pub struct Api {
     pub(crate) route_acks: Arc<RouteAcks>,
     pub(crate) incidents: Arc<Incidents>,
     pub(crate) volume_moves: Arc<crate::leader::volume_moves::VolumeMoves>,
+    pub(crate) snapshots: Arc<crate::leader::snapshots::Snapshots>,
     pub(crate) shutdown: CancellationToken,
 }
 
@@ -164,7 +165,12 @@ impl Control for Api {
             add_apply_rules(&mut found, &state, is_rollback);
         }
         let warning = if is_file { history::other_user(&state, &stack.name, &user) } else { None };
-        Ok(Response::new(self.plan_of(state, stack, request.prune, found, request.choices, warning).await?))
+        let mut response =
+            self.plan_of(Arc::clone(&state), stack, request.prune, found, request.choices, warning).await?;
+        if let Some(plan) = &mut response.plan {
+            volumes::anonymous::warn_of_earlier_data(&self.broker, &state, plan).await;
+        }
+        Ok(Response::new(response))
     }
 
     async fn apply(&self, request: Request<wire::ApplyRequest>) -> Reply<wire::ApplyResponse> {
@@ -175,12 +181,7 @@ impl Control for Api {
         let (stack, again) = match request.earlier {
             Some(earlier) => {
                 let (stack, number) = history::earlier(&state, &earlier)?;
-                let specs = stack
-                    .services
-                    .iter()
-                    .map(|(name, it)| (ServiceId::new(stack.name.clone(), name.clone()), &it.task))
-                    .collect();
-                images::resolve::refuse_missing(&state, &self.broker, specs).await?;
+                refuse_missing_images(&state, &self.broker, &stack).await?;
                 (version_gate::known_to_all(&state, stack)?, Some(number))
             }
             None => {
@@ -468,6 +469,12 @@ impl Api {
         let changed = self.cluster.change_for(requester, command).await?;
         Ok(Response::new(wire::ChangeResponse { version: changed.version.0 }))
     }
+}
+
+async fn refuse_missing_images(state: &ClusterState, broker: &Arc<Broker>, stack: &StackSpec) -> Result<(), Status> {
+    let specs =
+        stack.services.iter().map(|(name, spec)| (ServiceId::new(stack.name.clone(), name.clone()), &spec.task));
+    images::resolve::refuse_missing(state, broker, specs.collect()).await
 }
 
 /// Enables the rules for applying a file or a revision that older controllers lack.

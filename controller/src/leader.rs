@@ -10,15 +10,18 @@ mod clock_steps;
 pub mod containers;
 pub mod data;
 pub mod faults;
+pub mod found_copies;
 pub mod images;
 pub mod incidents;
 pub mod liveness;
 pub mod membership;
 pub mod node_load;
 mod preparations;
+pub mod snapshots;
 pub mod usage;
 pub mod volume_copies;
 pub mod volume_moves;
+mod volume_transfer;
 pub mod written_volumes;
 
 use std::{

@@ -374,8 +374,11 @@ async fn serve(
     let incidents = Arc::new(Incidents::new(cluster.clone(), liveness.clone()));
     let volume_moves = Arc::new(leader::volume_moves::VolumeMoves::new(cluster.clone(), broker.clone()));
     let volume_copies = leader::volume_copies::run(cluster.clone(), broker.clone());
+    let found_copies = leader::found_copies::run(cluster.clone(), broker.clone());
+    let snapshots = Arc::new(leader::snapshots::Snapshots::new(cluster.clone(), broker.clone()));
     let api = Api {
         volume_moves: volume_moves.clone(),
+        snapshots: snapshots.clone(),
         peers: peers.clone(),
         cluster: cluster.clone(),
         broker: broker.clone(),
@@ -451,6 +454,8 @@ async fn serve(
     servers.spawn(until_stopped(Box::pin(data.run())));
     servers.spawn(until_stopped(Box::pin(volume_moves.run())));
     servers.spawn(until_stopped(Box::pin(volume_copies)));
+    servers.spawn(until_stopped(Box::pin(found_copies)));
+    servers.spawn(until_stopped(Box::pin(snapshots.run())));
     servers.spawn(until_stopped(Box::pin(deletions)));
     servers.spawn(until_stopped(Box::pin(written_volumes)));
     servers.spawn(until_stopped(Box::pin(images.run())));

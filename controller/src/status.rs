@@ -81,6 +81,8 @@ pub fn refused(refusal: Refusal) -> Status {
         | Refusal::CannotMove { .. }
         | Refusal::MoveStepTooLate
         | Refusal::IsCopy { .. }
+        | Refusal::SnapshotExists(_)
+        | Refusal::SnapshotOutdated
         | Refusal::UnknownFile { .. }
         | Refusal::FileOfAnother { .. }
         | Refusal::FileInUse { .. }

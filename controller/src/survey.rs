@@ -211,6 +211,7 @@ pub(crate) fn presences(answers: Vec<Answer>) -> BTreeMap<PathBuf, Presence> {
             Answer::Created(list) => (list, Presence::Created),
             Answer::List(_)
             | Answer::Conflicts(_)
+            | Answer::Content(_)
             | Answer::Data(_)
             | Answer::MountedWritable(_)
             | Answer::ParentsOfCreated(_)

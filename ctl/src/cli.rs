@@ -62,7 +62,10 @@ pub use self::spec::{ComposeOptions, Config, Document, Files, SpecFile};
 pub use self::timeline::{Events, Incidents};
 pub use self::values::{Moment, Revisions, Since, Tail};
 use self::values::{duration, replicas};
-pub use self::volume::{CreateVolume, ExportVolume, ImportVolume, MoveLimits, MoveVolume, RemoveVolumes, Volume};
+pub use self::volume::{
+    CreateVolume, ExportVolume, ImportVolume, MoveLimits, MoveVolume, RemoveVolumes, RevertVolume, SnapshotVolume,
+    Volume,
+};
 use crate::{complete, render::Format};
 
 const EXAMPLES: &str = "\
@@ -520,6 +523,9 @@ pub struct Apply {
     /// If the stack does not come up, return to the last revision that did. The exit code is still 3
     #[arg(long, conflicts_with = "detach")]
     pub rollback_on_failure: bool,
+    /// Take no snapshot of the volumes with `x-snapshots` first
+    #[arg(long)]
+    pub no_snapshot: bool,
     /// Ignored: images are always built
     #[arg(long, hide = true)]
     build: bool,

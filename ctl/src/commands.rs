@@ -35,6 +35,7 @@ mod project;
 mod project_files;
 mod registry;
 mod remove;
+mod rollback;
 mod rollout;
 mod scale;
 mod secret;
@@ -76,7 +77,7 @@ pub async fn run(mut cli: Cli) -> Result<Outcome, Error> {
         Command::Config(args) => config::run(&args),
         Command::Secret(args) => secret::run(FileKind::Secret, args, &options).await,
         Command::History(args) => history::list(args, &mut connect().await?).await,
-        Command::Rollback(args) => history::roll_back(args, &mut connect().await?, &options).await,
+        Command::Rollback(args) => rollback::run(args, &mut connect().await?, &options).await,
         Command::Rollout(args) => rollout::run(args, &mut connect().await?, &options).await,
         Command::Why(args) => why::run(args, connect, &options).await,
         Command::Ps(args) => list::tasks(args, &mut connect().await?, &options).await,

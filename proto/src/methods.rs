@@ -166,6 +166,8 @@ const METHODS: &[Method] = &[
     row("Volumes/ListMoves", Kind::Agents, Viewers, "see volumes"),
     row("Volumes/CancelMove", Kind::Change, Operators, "move volumes"),
     row("Volumes/Adopt", Kind::Change, Operators, "adopt volumes"),
+    row("Volumes/Snapshot", Kind::Agents, Operators, "take snapshots"),
+    row("Volumes/RevisionSnapshots", Kind::Agents, Operators, "revert volumes"),
     row("Volumes/Export", Kind::Agents, Operators, "read volumes"),
     row("Volumes/Import", Kind::Agents, Operators, "write to volumes"),
     row("Volumes/Replace", Kind::Agents, Operators, "write to volumes"),

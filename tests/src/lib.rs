@@ -25,6 +25,7 @@ pub mod netns;
 pub mod processes;
 pub mod rng;
 pub mod slow_registry;
+pub mod stand_in_images;
 pub mod tmpfs;
 pub mod ui;
 pub mod wait;

@@ -207,6 +207,14 @@ fn plain_containers_sent_files_and_moved_volumes_outlast_the_upgrade() {
 
     assert_eq!(cluster.ok(&["start", "--attach", "exited"]), "run\nrun\n");
     cluster.ok(&["volume", "revert", "--yes", "shard-2"]);
+
+    // The release's shim freezes its container, and the release's rctl reverts to the snapshot.
+    cluster.ok(&["exec", "shard.1", "sh", "-c", "echo saved > /data/rows"]);
+    let mut rctl = cluster.done(cluster.host("h1").command(programs().join("rctl")));
+    cluster.done(run(rctl.args(["volume", "snapshot", "shard-1"])));
+    cluster.ok(&["exec", "shard.1", "rm", "/data/rows"]);
+    cluster.ok(&["volume", "revert", "--yes", "shard-1"]);
+    assert_eq!(cluster.ok(&["exec", "shard.1", "cat", "/data/rows"]), "saved\n");
     assert_eq!(cluster.ok(&["exec", "shard.2", "cat", "/data/rows", "/site/page"]), "row\nsent\n");
     cluster.down();
 }

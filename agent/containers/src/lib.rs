@@ -71,6 +71,9 @@ pub trait Runtime: Send + Sync + 'static {
     /// blocked on a file server may remain in the kernel, but executes nothing more.
     fn kill(&self, task: &TaskId) -> impl Future<Output = Result<(), RuntimeError>> + Send;
 
+    /// Waits until no snapshot has frozen the container. None does so until the result is dropped.
+    fn defer_snapshots(&self, task: &TaskId) -> impl Future<Output = impl Send> + Send;
+
     /// Runs a command in the container, with its environment and limits; a timeout kills it.
     fn probe(
         &self,

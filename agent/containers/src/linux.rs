@@ -51,6 +51,7 @@ use self::{
         create::{not_ready, severed},
         kept::KeptRecord,
         plain::Opened,
+        snapshot_pause::FREEZE_ID,
     },
     failure::failed,
     live::{LiveError, LiveInput, LiveOutput},
@@ -63,7 +64,10 @@ pub use roster_shim::throttle::OrderError;
 
 pub use self::{
     apparmor::has_default_apparmor,
-    containers::Seen,
+    containers::{
+        Seen,
+        snapshot_pause::{PauseError, SnapshotPause},
+    },
     volumes::{ImportMode, Source, VolumeError, VolumeMoves, Wanted as WantedVolume, WriteScanner},
 };
 
@@ -231,7 +235,8 @@ impl LinuxRuntime {
     /// The ids of the throttle and freeze faults currently applied to containers.
     pub async fn squeezed(&self) -> Result<Vec<String>, OrderError> {
         let containers = self.containers.clone();
-        blocking(move || Ok(containers.squeezed().into_iter().map(|(_, squeezed)| squeezed.id).collect())).await
+        let squeezed = blocking(move || containers.squeezed()).await;
+        Ok(squeezed.into_iter().map(|(_, squeezed)| squeezed.id).filter(|id| id != FREEZE_ID).collect())
     }
 
     /// Runs an exec, attach, copy or port forwarding session in a container until it finishes.
@@ -240,7 +245,7 @@ impl LinuxRuntime {
             Work::Program(program) => self.containers.run_program(task, &program, input, output).await,
             Work::Attach(wanted) => {
                 let bundle = self.containers.running_bundle(task)?;
-                self.containers.refuse_frozen(task)?;
+                self.containers.refuse_frozen(task).await?;
                 live::attach(self.containers.clone(), task, &bundle.0, wanted, input, output).await
             }
             Work::Forward(wanted) => {
@@ -329,6 +334,11 @@ impl LinuxRuntime {
     pub async fn identify_volume(&self, name: VolumeName, identity: VolumeIdentity) -> Result<(), VolumeError> {
         let containers = self.containers.clone();
         blocking(move || containers.volumes().identify(&name, identity)).await
+    }
+
+    /// Freezes the containers that can write to the volumes, for at most `limit`. Blocks.
+    pub fn pause_writers(&self, volumes: Vec<VolumeName>, limit: Duration) -> Result<SnapshotPause, PauseError> {
+        Arc::clone(&self.containers).pause_writers(volumes, limit)
     }
 
     pub fn volume_moves(&self) -> VolumeMoves {
@@ -526,6 +536,10 @@ impl Runtime for LinuxRuntime {
 
     async fn kill(&self, task: &TaskId) -> Result<(), RuntimeError> {
         self.containers.kill(task).await
+    }
+
+    async fn defer_snapshots(&self, task: &TaskId) -> impl Send {
+        self.containers.defer_snapshots(task).await
     }
 
     async fn probe(&self, task: &TaskId, command: &[String], timeout: Duration) -> Result<Probed, RuntimeError> {

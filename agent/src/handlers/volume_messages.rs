@@ -4,7 +4,7 @@ use std::io::ErrorKind::{InvalidData, InvalidInput, UnexpectedEof};
 
 use roster_agent_containers::linux::{VolumeError, WantedVolume};
 use roster_archive::TreeError;
-use roster_model::{id::VolumeName, spec::VolumeSpec};
+use roster_model::{assignment::VolumeIdentity, id::VolumeName, spec::VolumeSpec};
 use roster_proto::wire::{self, volume_answer::Answer};
 use roster_util::error::Chain;
 use tokio::sync::mpsc;
@@ -30,6 +30,11 @@ pub(super) fn wanted_volume(
 ) -> Result<WantedVolume, Failure> {
     let file_system = VolumeSpec::from(spec.unwrap_or_default()).file_system;
     Ok(WantedVolume { name: volume_name(name)?, file_system, identity: identity.map(Into::into) })
+}
+
+pub(super) fn identified_volume(place: wire::VolumePlace) -> Result<(VolumeName, VolumeIdentity), Failure> {
+    let WantedVolume { name, identity, .. } = wanted_volume(place)?;
+    Ok((name, identity.ok_or_else(|| Failure::Invalid("a volume has no identity".to_owned()))?))
 }
 
 impl From<VolumeError> for Failure {

@@ -1,4 +1,4 @@
-//! Both ends of a volume move: connects the copier, which blocks, to the other node and to the leader's requests.
+//! Both ends of a move or a snapshot: connects the copier, which blocks, to the other end and to the leader's requests.
 //!
 //! A failure is [`Failure::Unavailable`] only if the same request may succeed later.
 
@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt, future::BoxFuture};
 use parking_lot::Mutex;
 use roster_agent_containers::linux::{VolumeError, VolumeMoves};
 use roster_agent_image::{Archive, PeerChannel};
@@ -25,7 +25,8 @@ use tokio::sync::mpsc;
 
 use super::{
     HostHandlers,
-    volume_messages::{Answers, output, volume_name, volume_names, wanted_volume},
+    volume_messages::{Answers, identified_volume, output, volume_name, volume_names},
+    volume_snapshots,
 };
 use crate::session::Failure;
 
@@ -33,29 +34,68 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// How often, and at what interval, a volume is checked for mounts. A container's mounts outlast its exit briefly.
 const WRITER_CHECKS: u32 = 250;
 const WRITER_INTERVAL: Duration = Duration::from_millis(20);
+/// Messages that are buffered in each direction of a copy within this node.
+const LOCAL_BUFFER: usize = 4;
 
-pub(super) async fn receive(host: &HostHandlers, order: wire::ReceiveVolumes, answers: Answers) -> Result<(), Failure> {
-    let node = NodeId::new(order.node).map_err(|error| Failure::Invalid(error.to_string()))?;
-    let (moves, copies) = (host.runtime.volume_moves(), volume_names(order.copies)?);
+/// Makes the node ready for the copies, and returns the function that receives them. That blocks.
+async fn prepare_receiver(
+    host: &HostHandlers,
+    order: &wire::ReceiveVolumes,
+) -> Result<impl FnOnce(Outgoing, Incoming) -> Result<(), SyncError> + use<>, Failure> {
+    let (moves, copies) = (host.runtime.volume_moves(), volume_names(order.copies.clone())?);
     let reserve = {
-        let (moves, copies) = (moves.clone(), copies.clone());
-        blocking(move || moves.check_space(&copies, order.bytes)).await?
+        let (moves, copies, order) = (moves.clone(), copies.clone(), order.clone());
+        blocking(move || {
+            for (copy, expired) in order.reused {
+                moves.reuse(&volume_name(expired)?, &volume_name(copy)?)?;
+            }
+            Ok::<_, Failure>(moves.check_space(&copies, order.bytes, order.is_snapshot)?)
+        })
+        .await?
     };
     for image in &order.images {
         let missing = |why| Failure::Precondition(format!("cannot get image {image}: {why}"));
         host.images.ensure(image).await.map_err(|error| missing(error.describe()))?;
     }
+    let epoch = Version(order.epoch);
+    Ok(move |outgoing: Outgoing, incoming: Incoming| {
+        moves.receive(&copies, epoch, reserve, Box::new(outgoing), Box::new(incoming))
+    })
+}
+
+pub(super) async fn receive(host: &HostHandlers, order: wire::ReceiveVolumes, answers: Answers) -> Result<(), Failure> {
+    let receive = prepare_receiver(host, &order).await?;
+    let node = NodeId::new(order.node).map_err(|error| Failure::Invalid(error.to_string()))?;
     let expected = host.images.expect_peer(node, order.ticket).ok_or_else(|| {
         Failure::Unavailable("it does not listen for other nodes; see its agent's log, and --image-port".to_owned())
     })?;
     // If the leader has gone, this future is dropped.
     _ = answers.send(output(Answer::Port(expected.port.into()))).await;
     let channel = expected.accept().await.ok_or_else(|| Failure::Unavailable("the connection broke".to_owned()))?;
-    let (outgoing, incoming) = (Outgoing { queue: channel.outgoing, limit: None }, Incoming(channel.incoming));
-    let epoch = Version(order.epoch);
-    let receiver = blocking(move || moves.receive(&copies, epoch, reserve, Box::new(outgoing), Box::new(incoming)));
+    let receiver =
+        blocking(move || receive(Outgoing { queue: channel.outgoing, limit: None }, Incoming::Peer(channel.incoming)));
     let (received, ()) = tokio::join!(receiver, channel.driver);
     Ok(received?)
+}
+
+/// Returns the sender's ends of a connection to the receiver, and a future that must be polled while they are in use.
+async fn connect(
+    host: &HostHandlers,
+    order: &wire::SendVolumes,
+) -> Result<(mpsc::Sender<Bytes>, Incoming, BoxFuture<'static, ()>), Failure> {
+    if let Some(local) = &order.local {
+        let receive = prepare_receiver(host, local).await?;
+        let ((outgoing, requests), (queue, replies)) = (mpsc::channel(LOCAL_BUFFER), mpsc::channel(LOCAL_BUFFER));
+        // The receiver sends its errors to the sender.
+        let receiver = blocking(move || _ = receive(Outgoing { queue, limit: None }, Incoming::Local(requests)));
+        return Ok((outgoing, Incoming::Local(replies), receiver.boxed()));
+    }
+    let channel = PeerChannel::open(&*host.membership, &order.node, &order.addresses, order.ticket.clone()).await;
+    let channel = channel.map_err(|error| {
+        let (node, addresses) = (&order.node, order.addresses.join(", "));
+        Failure::Unavailable(format!("cannot connect to node {node} ({error}); allow TCP connections to {addresses}"))
+    })?;
+    Ok((channel.outgoing, Incoming::Peer(channel.incoming), channel.driver))
 }
 
 pub(super) async fn send(
@@ -66,59 +106,59 @@ pub(super) async fn send(
 ) -> Result<(), Failure> {
     let moves = host.runtime.volume_moves();
     let (mut names, mut roots) = (Vec::new(), Vec::new());
-    for place in order.volumes {
-        let (volume, moves) = (wanted_volume(place)?, moves.clone());
-        let identity = volume.identity.ok_or_else(|| Failure::Invalid("a volume has no identity".to_owned()))?;
-        names.push(volume.name.clone());
-        roots.push(blocking(move || moves.source(&volume.name, identity)).await?);
+    for place in &order.volumes {
+        let ((name, identity), moves) = (identified_volume(place.clone())?, moves.clone());
+        names.push(name.clone());
+        roots.push(blocking(move || moves.source(&name, identity)).await?);
     }
-    let channel = PeerChannel::open(&*host.membership, &order.node, &order.addresses, order.ticket).await;
-    let channel = channel.map_err(|error| {
-        let (node, addresses) = (&order.node, order.addresses.join(", "));
-        Failure::Unavailable(format!("cannot connect to node {node} ({error}); allow TCP connections to {addresses}"))
-    })?;
+    let (queue, incoming, driver) = connect(host, &order).await?;
     let (progress, is_final) = (Arc::new(Progress::default()), Arc::new(AtomicBool::new(false)));
     let limit =
         order.bits_per_second.map(|rate| RateLimit { rate, due: Instant::now(), lifted: Arc::clone(&is_final) });
-    let (outgoing, incoming) = (Outgoing { queue: channel.outgoing, limit }, Incoming(channel.incoming));
+    let outgoing = Outgoing { queue, limit };
     let sender =
         Arc::new(Mutex::new(Sender::new(roots, Box::new(outgoing), Box::new(incoming), Arc::clone(&progress))));
     let cancel = Cancel(Arc::clone(&progress));
-    let report = async |passes| {
+    let report = async |passes, paused: Duration| {
+        let paused_ms = u64::try_from(paused.as_millis()).unwrap_or(u64::MAX);
         let sent = progress.sent.load(Ordering::Relaxed);
         // If the leader has gone, this future is dropped.
-        _ = answers.send(output(Answer::Progress(wire::SendProgress { sent, passes }))).await;
+        _ = answers.send(output(Answer::Progress(wire::SendProgress { sent, passes, paused_ms }))).await;
     };
     let passes = async move {
         let _cancel = cancel;
         for done in 0.. {
-            report(done).await;
+            report(done, Duration::ZERO).await;
             let pass = match pass_requests.next().await.transpose() {
                 Ok(Some(_)) => Pass::Live,
                 Ok(None) => Pass::Final { verify: order.verify },
                 Err(error) => return Err(Failure::Unavailable(format!("the leader's request ended: {error}"))),
             };
-            if pass != Pass::Live {
+            if pass != Pass::Live && order.snapshot.is_none() {
                 await_no_writer(&moves, &names).await?;
                 is_final.store(true, Ordering::Relaxed);
             }
-            let sender = Arc::clone(&sender);
-            let mut running = std::pin::pin!(blocking(move || sender.lock().pass(pass)));
-            loop {
+            let (sender, runtime, names) = (Arc::clone(&sender), Arc::clone(&host.runtime), names.clone());
+            let mut running = std::pin::pin!(blocking(move || match order.snapshot {
+                Some(snapshot) if pass != Pass::Live =>
+                    volume_snapshots::final_pass(&runtime, &mut sender.lock(), &names, snapshot),
+                _ => Ok(sender.lock().pass(pass).map(|_| Duration::ZERO)?),
+            }));
+            let paused = loop {
                 match tokio::time::timeout(PROGRESS_INTERVAL, &mut running).await {
-                    Ok(result) => break result.map(drop)?,
-                    Err(_) => report(done).await,
+                    Ok(result) => break result?,
+                    Err(_) => report(done, Duration::ZERO).await,
                 }
-            }
+            };
             if pass != Pass::Live {
-                report(done + 1).await;
+                report(done + 1, paused).await;
                 break;
             }
         }
         Ok(())
     };
     let driver = async {
-        channel.driver.await;
+        driver.await;
         // The current or the next pass reports why the connection ended.
         std::future::pending().await
     };
@@ -184,11 +224,18 @@ impl roster_sync::Outgoing for Outgoing {
     }
 }
 
-struct Incoming(mpsc::Receiver<io::Result<Bytes>>);
+enum Incoming {
+    Peer(mpsc::Receiver<io::Result<Bytes>>),
+    Local(mpsc::Receiver<Bytes>),
+}
 
 impl roster_sync::Incoming for Incoming {
     fn receive(&mut self) -> io::Result<Bytes> {
-        self.0.blocking_recv().unwrap_or_else(|| Err(io::ErrorKind::BrokenPipe.into()))
+        let message = match self {
+            Self::Peer(queue) => queue.blocking_recv(),
+            Self::Local(queue) => queue.blocking_recv().map(Ok),
+        };
+        message.unwrap_or_else(|| Err(io::ErrorKind::BrokenPipe.into()))
     }
 }
 

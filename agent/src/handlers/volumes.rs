@@ -19,7 +19,7 @@ use super::{
     HostHandlers,
     files::PART,
     volume_messages::{Answers, output, volume_name, volume_names, wanted_volume},
-    volume_moves,
+    volume_moves, volume_snapshots,
 };
 use crate::session::Failure;
 
@@ -44,6 +44,7 @@ pub(super) async fn answer(
         Request::Receive(order) => volume_moves::receive(host, order, answers).await,
         Request::Send(order) => volume_moves::send(host, order, archive, answers).await,
         Request::Rename(order) => volume_moves::rename(host, order).await,
+        Request::InspectContent(place) => volume_snapshots::inspect(runtime, place, answers).await,
         Request::List(wire::VolumesHere { names, measure }) => {
             let found = runtime.volumes(volume_names(names)?, measure).await?;
             for volumes in found.chunks(VOLUMES_PER_PART) {

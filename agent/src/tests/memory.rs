@@ -264,6 +264,8 @@ impl Runtime for MemoryRuntime {
         Ok(())
     }
 
+    async fn defer_snapshots(&self, _: &TaskId) -> impl Send {}
+
     async fn probe(&self, task: &TaskId, _: &[String], _: Duration) -> Result<Probed, RuntimeError> {
         let mut world = self.world();
         let container = world.containers.get(task).ok_or_else(|| unknown(task))?;

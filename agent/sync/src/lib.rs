@@ -1,7 +1,8 @@
 //! Copies directory trees to another host in repeated passes, while they are in use. All calls block.
 //!
 //! A [`Sender`] runs [`Pass::Live`] passes while the trees are written to, and one [`Pass::Final`] pass after the
-//! writers have stopped. [`receive`] serves them. Both need root's privileges to preserve other users' files.
+//! writers have stopped or are frozen. [`receive`] serves them.
+//! Both need root's privileges to preserve other users' files.
 //!
 //! # Protocol
 //!
@@ -28,6 +29,7 @@
 mod attributes;
 mod channel;
 mod error;
+mod fingerprint;
 mod hash;
 mod message;
 mod node;
@@ -44,6 +46,7 @@ mod tests;
 pub use self::{
     channel::{Incoming, MAX_MESSAGE, Outgoing},
     error::SyncError,
+    fingerprint::fingerprint,
     receiver::receive,
     sender::{
         Sender,

@@ -60,6 +60,16 @@ impl Node {
         Ok(Self { file: file.context("open", &self.path)?.into(), path: self.path })
     }
 
+    /// `None` if the entry has vanished or changed its type since it had the status `listed`.
+    pub(crate) fn open_entry(&self, name: &Path, listed: &FileStat) -> Result<Option<Self>> {
+        let Some(node) = self.find(name)? else { return Ok(None) };
+        match file_type(node.stat()?.st_mode) {
+            found if found != file_type(listed.st_mode) => Ok(None),
+            SFlag::S_IFREG => node.reopen(OFlag::O_RDONLY).map(Some),
+            _ => Ok(Some(node)),
+        }
+    }
+
     pub(crate) fn proc_path(&self) -> PathBuf {
         fd::proc_path(&self.file)
     }

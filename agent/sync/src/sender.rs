@@ -47,8 +47,13 @@ impl Sender {
     /// Returns once the receiver has verified the pass and synced it to disk, and after a final pass also has run its
     /// `complete` callback. An error or a final pass drops the channel; further passes then fail.
     pub fn pass(&mut self, pass: Pass) -> Result<PassReport> {
+        self.pass_with(pass, || Ok(()))
+    }
+
+    /// Calls `after_reading` once the trees may change again, before the receiver syncs. Its error fails the pass.
+    pub fn pass_with(&mut self, pass: Pass, after_reading: impl FnOnce() -> Result<()>) -> Result<PassReport> {
         let mut connection = self.connection.take().ok_or(SyncError::Channel(ErrorKind::NotConnected.into()))?;
-        let result = self.run(&mut connection, pass);
+        let result = self.run(&mut connection, pass, after_reading);
         match &result {
             Ok(_) if pass == Pass::Live => self.connection = Some(connection),
             Err(error) if !error.is_transient() => connection.abort(error),
@@ -57,12 +62,17 @@ impl Sender {
         result
     }
 
-    fn run(&mut self, connection: &mut Connection, pass: Pass) -> Result<PassReport> {
+    fn run(
+        &mut self,
+        connection: &mut Connection,
+        pass: Pass,
+        after_reading: impl FnOnce() -> Result<()>,
+    ) -> Result<PassReport> {
         let index = match &mut self.index {
             Some(index) => index,
             None => self.index.insert(connection.open(self.roots.len(), &self.hasher)?),
         };
-        Scan::new(connection, index, self.hasher, pass).run(&self.roots, self.min_age)
+        Scan::new(connection, index, self.hasher, pass).run(&self.roots, self.min_age, after_reading)
     }
 }
 

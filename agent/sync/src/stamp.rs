@@ -46,6 +46,10 @@ impl Stamp {
         let hash = u64::from_le_bytes(hasher.data(fields.map(i64::to_le_bytes).as_flattened()));
         Self(NonZeroU64::new(hash).unwrap_or(NonZeroU64::MIN))
     }
+
+    pub(crate) fn to_bytes(self) -> [u8; 8] {
+        self.0.get().to_le_bytes()
+    }
 }
 
 /// Settles the files of one root.

@@ -111,6 +111,9 @@ pub const PROJECT_FILES: u32 = 8;
 /// the successors of pruned services, and `Command::NoteShutdown`.
 pub const FALLBACK: u32 = 8;
 
+/// The version that added snapshots, the reasons of copies, and reverts to a copy on any node.
+pub const SNAPSHOTS: u32 = 8;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {

@@ -36,10 +36,12 @@ mod rollout;
 mod security;
 pub mod settings;
 mod slots;
+mod snapshots;
 mod stable_addresses;
 mod subnets;
 mod timeline;
 mod usage;
+mod volume_copies;
 mod volume_moves;
 mod volumes;
 
@@ -92,10 +94,12 @@ pub use self::{
     rollout::{Earlier, Rollout},
     security::{AuthorityRecord, Grant, Holder, Secret, Security, TokenRecord, TokenRole, UserRecord, UserRole},
     slots::{Tasks, has_short_history, sticky_node},
+    snapshots::{MissedSnapshots, SnapshotStep},
     stable_addresses::{Reservation, Reservations},
     timeline::{Forgotten, Pack, Timeline},
     usage::{VolumeUse, VolumeUsers},
-    volume_moves::{MoveOptions, MovePhase, MoveStep, MovedVolume, VolumeCopy, VolumeMove},
+    volume_copies::{CopyReason, VolumeCopy},
+    volume_moves::{MoveOptions, MovePhase, MoveStep, MovedVolume, VolumeMove},
     volumes::{Abandoned, Hold, Volume},
 };
 use self::{

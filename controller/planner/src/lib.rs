@@ -61,7 +61,7 @@ pub use self::{
         spec_diff::network_differences,
     },
     locality::placement::eligible_nodes,
-    policy::volume_group::VolumeGroup,
+    policy::{revert::Revert, volume_group::VolumeGroup},
     replica::record::task_condition,
     scheduler::container::node_for,
     status::{

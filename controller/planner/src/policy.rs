@@ -3,6 +3,7 @@
 pub(crate) mod budget;
 pub(crate) mod depends_on;
 mod quorum;
+pub(crate) mod revert;
 pub(crate) mod spec_version;
 pub(crate) mod update;
 pub(crate) mod volume_group;

@@ -2,4 +2,5 @@
 
 pub(crate) mod assessment;
 pub(crate) mod choices;
+mod data_warnings;
 pub(crate) mod view;

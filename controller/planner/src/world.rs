@@ -9,7 +9,7 @@ use std::{
 use roster_controller_core::{
     protocol::{FALLBACK, SAFE_UPDATES},
     state::{
-        ClusterState, MoveOptions, MovePhase, MoveStep, OneOff,
+        ClusterState, CopyReason, MoveOptions, MovePhase, MoveStep, OneOff, SnapshotStep,
         command::{Change, Command, Entry, Findings, Outcome},
         preparation::{Preparation, PreparationFailure},
     },
@@ -19,13 +19,14 @@ use roster_model::{
     feature::Feature,
     id::{NodeId, ServiceId, Slot, Version, VolumeName},
     node::{Availability, Capacity, NodeDescription, NodeState},
+    report::CopyRole,
     report::ServiceView,
     spec::{Connection, FileSystem, NetworkSpec, RestartCondition, ServiceSpec, StackSpec, VolumeSpec},
     task::{Desired, Health, Readiness, Task, TaskReport, TaskState, TaskStatus},
     time::Timestamp,
 };
 
-use crate::{Clock, Plan, PlanCache, VolumeGroup};
+use crate::{Clock, Plan, PlanCache, Revert, VolumeGroup};
 
 /// The command of a task that completes as soon as it is started.
 pub const ENDS: &str = "ends";
@@ -174,12 +175,40 @@ impl World {
         command.map_or_else(Outcome::Refused, |command| self.apply(command))
     }
 
-    /// Begins to return to the copies that the volume's last move has left.
+    /// Begins to return to the volume's newest copy, as `rctl volume revert` does.
     pub fn begin_revert(&mut self, volume: &VolumeName) -> Outcome {
-        let last = self.state.copies_of(volume).filter(|copy| copy.is_restorable()).map(|copy| copy.moved_by).max();
-        let copies = self.state.volume_copies.values().filter(|copy| Some(copy.moved_by) == last);
-        let copies = copies.map(|copy| copy.name.clone()).collect();
-        self.apply(Command::BeginRevert { copies, options: MoveOptions::default() })
+        let Some(copy) = Revert::select(&self.state, volume) else { return Outcome::Unchanged };
+        match Revert::new(&self.state, copy).map(|revert| revert.command(MoveOptions::default())) {
+            Ok(command) => self.apply(command),
+            Err(refusal) => Outcome::Refused(refusal),
+        }
+    }
+
+    /// Completes the volume's incoming snapshot, or else begins one.
+    pub fn advance_snapshot(
+        &mut self,
+        volume: &VolumeName,
+        reason: CopyReason,
+        revision: Option<Timestamp>,
+    ) -> Outcome {
+        let all = self.state.volume_copies.values();
+        let incoming = all.filter(|copy| copy.role == CopyRole::Incoming && copy.group.contains(volume));
+        let copies: BTreeSet<VolumeName> = incoming.map(|copy| copy.name.clone()).collect();
+        let step = match VolumeGroup::in_place(&self.state, volume) {
+            _ if !copies.is_empty() => {
+                SnapshotStep::Complete { copies: copies.iter().map(|name| (name.clone(), None)).collect(), revision }
+            }
+            Ok(group) => {
+                let node = self.state.snapshot_nodes(group.node)[0].clone();
+                SnapshotStep::Begin { volumes: group.volumes, node, reason, label: None }
+            }
+            Err(refusal) => return Outcome::Refused(refusal),
+        };
+        let outcome = self.apply(Command::AdvanceSnapshot { step });
+        if matches!(outcome, Outcome::Refused(_)) {
+            self.apply(Command::AdvanceSnapshot { step: SnapshotStep::Abort { copies } });
+        }
+        outcome
     }
 
     /// Proposes this step of the volume's move, or else the step that follows if nothing fails.

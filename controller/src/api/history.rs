@@ -81,6 +81,7 @@ pub(super) fn compare(
         services: changes(Some(&was), &is),
         networks: network_differences(&was.networks, &is.networks),
         files: file_differences(was.files, &is.files),
+        snapshots: Vec::new(),
         stack: name.clone(),
     };
     Ok(wire::CompareRevisionsResponse { before: before.number, after: after.number, changes: Some(plan.into()) })

@@ -1,4 +1,5 @@
-//! Keeps `node rm` from discarding data that the state has no records of: anonymous volumes, images and sent files.
+//! Keeps `node rm` from discarding what the state machine does not protect: copies, anonymous volumes, images and sent
+//! files.
 
 use std::sync::Arc;
 
@@ -8,6 +9,7 @@ use roster_controller_core::state::{
 };
 use roster_model::{
     id::{NodeId, Slot, Version},
+    report::CopyRole,
     spec::Mode,
 };
 use tonic::Status;
@@ -27,7 +29,8 @@ pub(super) async fn refuse_last_copies(api: &Api, node: &NodeId) -> Result<(), S
         Outcome::Refused(Refusal::OnlyCopy { data, .. }) if !state.node_is_ready(node) => {
             return Err(Status::failed_precondition(format!(
                 "node {node} has the only copy of {data}: start its host to save that. If the host is lost, \
-                 `rctl volume rm --force NAME` abandons a volume, and --force removes the node anyway"
+                 `rctl volume revert NAME` uses a snapshot, `rctl volume rm --force NAME` abandons a volume, and \
+                 --force removes the node anyway"
             )));
         }
         _ => return Ok(()),
@@ -42,6 +45,11 @@ pub(super) async fn refuse_last_copies(api: &Api, node: &NodeId) -> Result<(), S
             "node {node} has the only copy of {kind} {names}{more}: {remedy}; --force removes the node anyway"
         )))
     };
+    refuse(
+        "the earlier data",
+        irreplaceable_copies(&state, node),
+        "`rctl volume export` saves it, and `rctl volume rm` gives it up",
+    )?;
     let can_list = survey::ready(&state).contains(node);
     let answers =
         if can_list { survey::ask_briefly(&api.broker, node, survey::listing([], false)).await } else { None };
@@ -69,6 +77,17 @@ pub(super) async fn refuse_last_copies(api: &Api, node: &NodeId) -> Result<(), S
         used.map(Into::into).collect(),
         &format!("`rctl volume export --node {node} NAME` saves one"),
     )
+}
+
+/// The copies on the node that only a user may delete, and the others if their volume's own node is lost.
+fn irreplaceable_copies(state: &ClusterState, node: &NodeId) -> Vec<String> {
+    let mut names = Vec::new();
+    for copy in state.volume_copies.values().filter(|copy| copy.node == *node && copy.is_restorable()) {
+        if copy.role == CopyRole::Kept || state.owner_of(&copy.of).is_ok_and(|(owner, _)| !state.node_is_ready(owner)) {
+            names.push(copy.name.to_string());
+        }
+    }
+    names
 }
 
 /// The services with a replica that has data in an anonymous volume on the node, or may have.

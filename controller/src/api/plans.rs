@@ -56,6 +56,7 @@ impl Api {
             choices: to_wire(choices),
             knows_probes: true,
             knows_services: true,
+            knows_snapshots: true,
         })
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use roster_controller_core::{
-    protocol::{DATA, JOURNALD, PLAIN, PROJECT_FILES, WRITTEN_VOLUMES, needed_for},
+    protocol::{DATA, JOURNALD, PLAIN, PROJECT_FILES, SNAPSHOTS, WRITTEN_VOLUMES, needed_for},
     state::{ClusterState, Service},
 };
 use roster_model::{
@@ -62,6 +62,9 @@ pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result
     if older {
         // Such a cluster ignores unset variables, as the earlier release did.
         stack.services.values_mut().for_each(|service| service.task.environment_unset.clear());
+    }
+    if stack.volumes.values().any(|volume| volume.snapshots.is_some()) {
+        all_know(state, SNAPSHOTS, "does not know `x-snapshots`")?;
     }
     for (name, spec) in &mut stack.services {
         if !spec.volume_pins.is_empty() {

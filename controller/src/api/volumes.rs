@@ -1,10 +1,13 @@
 //! The volume API. Volume records are in the state; the data is on the agents.
 
 mod adopt;
+pub(super) mod anonymous;
 mod files;
 mod import_order;
+mod import_target;
 mod moves;
 mod project_files;
+mod snapshots;
 mod view;
 
 use std::{
@@ -94,10 +97,14 @@ impl Volumes for Api {
         let is_unrecorded = |name: &VolumeName| {
             name.is_of_replica() || !state.volumes.contains_key(name) && here.iter().any(|here| here.name == *name)
         };
-        let (unrecorded, named): (BTreeSet<_>, BTreeSet<_>) = names.into_iter().partition(is_unrecorded);
+        let (mut unrecorded, named): (BTreeSet<_>, BTreeSet<_>) = names.into_iter().partition(is_unrecorded);
         view::refuse_mount_points(&here)?;
         if !force {
             view::refuse_unreachable(&state, &named)?;
+        }
+        if force {
+            let abandoned = anonymous::abandon_missing(self, &requester, &unrecorded).await?;
+            unrecorded.retain(|name| !abandoned.contains(name));
         }
         // A service may have been created while the nodes responded.
         let state = self.cluster.read();
@@ -135,6 +142,7 @@ impl Volumes for Api {
         if !errors.is_empty() && !force {
             return Err(AskErrors(errors).into());
         }
+        anonymous::forget(&self.cluster, &unrecorded).await?;
         if !gone.is_empty() {
             version = self
                 .cluster
@@ -167,6 +175,14 @@ impl Volumes for Api {
     async fn adopt(&self, request: Request<wire::AdoptVolumeRequest>) -> Reply<wire::ChangeResponse> {
         let requester = requester(&request)?;
         self.change(requester, adopt::command(&self.cluster.read(), &self.broker, request.into_inner()).await?).await
+    }
+
+    async fn snapshot(&self, request: Request<wire::SnapshotRequest>) -> Reply<wire::SnapshotResponse> {
+        snapshots::take(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn revision_snapshots(&self, request: Request<wire::EarlierStack>) -> Reply<wire::RevisionSnapshotsResponse> {
+        snapshots::for_revision(self, request.get_ref()).await.map(Response::new)
     }
 
     async fn export(&self, request: Request<wire::ExportVolumeRequest>) -> Reply<Self::ExportStream> {

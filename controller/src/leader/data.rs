@@ -26,7 +26,7 @@ use roster_proto::wire::{self, volume_request::Request as Asked};
 use roster_util::error::chain;
 use tokio::time::Instant;
 
-use super::{Stopped, whenever_leading};
+use super::{Stopped, found_copies, whenever_leading};
 use crate::{
     cluster::Cluster,
     dispatch::broker::Broker,
@@ -120,6 +120,12 @@ impl Data {
         let tell = async |(node, wanted): (NodeId, BTreeMap<VolumeName, VolumeIdentity>)| {
             let volumes = wanted.iter().map(|(name, identity)| (name.to_string(), (*identity).into())).collect_map();
             survey::ask_briefly(&self.broker, &node, Asked::Identify(wire::VolumeIdentities { volumes })).await?;
+            if wanted.values().any(|identity| identity.abandoned_before.is_some())
+                && let Err(error) = found_copies::search(&self.cluster, &self.broker, &node, None).await
+            {
+                tracing::debug!(%node, %error, "cannot record its abandoned data; asking again");
+                return None;
+            }
             Some((node, wanted))
         };
         let (able, older): (Vec<_>, Vec<_>) =
@@ -204,7 +210,10 @@ fn identities(state: &ClusterState) -> BTreeMap<NodeId, BTreeMap<VolumeName, Vol
     let abandoned = state.abandoned.iter().map(|((node, name), version)| {
         (node, name, VolumeIdentity { epoch: *version, filled: false, abandoned_before: Some(*version) })
     });
-    let recorded = state.volumes.values().flat_map(|volume| {
+    // During a revert on one node, the present data is about to become a copy, and must not be renamed as abandoned.
+    let at_rest =
+        state.volumes.values().filter(|volume| state.move_of(&volume.name).is_none_or(|moved| moved.from != moved.to));
+    let recorded = at_rest.flat_map(|volume| {
         volume.all_nodes().into_iter().filter_map(|node| Some((node, &volume.name, state.identity(volume, node)?)))
     });
     let mut all: BTreeMap<NodeId, BTreeMap<VolumeName, VolumeIdentity>> = BTreeMap::new();

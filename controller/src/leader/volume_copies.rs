@@ -25,7 +25,7 @@ use crate::{
     survey,
 };
 
-/// The interval between rounds while there are copies.
+/// The interval between rounds while a copy is to be renamed or deleted.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A node whose disk hangs must not delay the others for long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,8 +40,12 @@ pub async fn run(cluster: Cluster, broker: Arc<Broker>) {
 
 async fn lead(cluster: &Cluster, broker: &Arc<Broker>) -> Result<(), Stopped> {
     let (mut states, mut uptimes) = (cluster.watch(), Uptimes::new());
+    let is_pending =
+        |copy: &Arc<VolumeCopy>| !copy.is_renamed || matches!(copy.role, CopyRole::Old | CopyRole::Discarded);
     loop {
-        let state = Arc::clone(&*states.wait_for(|state| !state.volume_copies.is_empty()).await.map_err(|_| Stopped)?);
+        let state = Arc::clone(
+            &*states.wait_for(|state| state.volume_copies.values().any(is_pending)).await.map_err(|_| Stopped)?,
+        );
         let copies = expired(&state, &mut uptimes, Instant::now());
         if !copies.is_empty() {
             propose(cluster, Command::DiscardCopies { copies, expired: true }).await;

@@ -3,8 +3,6 @@
 //! A failure before the switch restarts the replicas on the old node at once. The move is then retried, unless the
 //! failure is permanent or keeps recurring. After the switch, the rename is retried until it succeeds.
 
-mod transfer;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -16,18 +14,21 @@ use parking_lot::Mutex;
 use roster_controller_core::{
     protocol::SAFE_UPDATES,
     state::{
-        ClusterState, MovePhase, MoveStep, VolumeMove,
+        ClusterState, MoveOptions, MovePhase, MoveStep, VolumeMove,
         command::{Command, Refusal},
     },
 };
-use roster_controller_planner::VolumeGroup;
-use roster_model::{id::Version, units::HumanDuration};
-use roster_proto::wire::failure::Kind;
+use roster_controller_planner::{Revert, VolumeGroup};
+use roster_model::{collect::CollectBTree, id::Version, units::HumanDuration};
+use roster_proto::wire;
 use roster_util::error::chain;
 use tokio::time::{Instant, timeout};
 
-use self::transfer::Transfer;
-use super::{Stopped, volume_copies, whenever_leading};
+use super::{
+    Stopped, volume_copies,
+    volume_transfer::{self, Failure, Transfer},
+    whenever_leading,
+};
 use crate::{
     cluster::{ChangeError, Cluster},
     dispatch::broker::{AskError, Broker},
@@ -39,9 +40,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a move may stop its replicas.
 const MAX_STOPS: u32 = 3;
-/// The replicas are stopped after a pass that is this short, is not a third shorter than the one before, or is the last.
-const SHORT_PASS: Duration = Duration::from_secs(1);
-const MAX_PASSES: u32 = 5;
+/// If the nodes have not reached each other in this many attempts, the cause is a firewall rather than a busy host.
+const CONNECTION_ATTEMPTS: u32 = 3;
 /// The interval between passes while the move may not stop its replicas.
 const IDLE_PASS_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -67,37 +67,6 @@ pub struct VolumeMoves {
     progress: Mutex<BTreeMap<Version, MoveProgress>>,
     /// Held from the check of the budgets until the stop, so that two moves do not spend the same budget.
     stopping: tokio::sync::Mutex<()>,
-}
-
-#[derive(Debug)]
-enum Failure {
-    Transient(String),
-    Permanent(String),
-}
-
-impl From<AskError> for Failure {
-    fn from(error: AskError) -> Self {
-        match error {
-            AskError::Failed { kind, .. } if kind != Kind::Unavailable => Self::Permanent(error.to_string()),
-            AskError::NoSession(node) | AskError::Lost(node) => Self::Transient(format!("node {node} is unreachable")),
-            _ => Self::Transient(error.to_string()),
-        }
-    }
-}
-
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Self {
-        match refusal {
-            Refusal::CannotMove { why, .. } => Self::Permanent(why),
-            other => Self::Permanent(other.to_string()),
-        }
-    }
-}
-
-impl From<ChangeError> for Failure {
-    fn from(error: ChangeError) -> Self {
-        Self::Transient(chain(&error))
-    }
 }
 
 impl VolumeMoves {
@@ -157,7 +126,7 @@ impl VolumeMoves {
                 {
                     tracing::warn!(error = chain(&error), "cannot record a failure in the move of {}", moved.title());
                 }
-                let (Failure::Transient(reason) | Failure::Permanent(reason)) = failure;
+                let reason = failure.to_string();
                 tracing::debug!(reason, "a step in the move of {} failed", moved.title());
                 self.update(id, |progress| progress.waits_for = reason);
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -171,6 +140,7 @@ impl VolumeMoves {
 
     async fn advance(&self, moved: &VolumeMove) -> Result<(), Failure> {
         match moved.phase {
+            MovePhase::Copying if moved.is_revert => self.restore(moved).await,
             MovePhase::Copying => self.copy_and_switch(moved).await,
             MovePhase::Stopping if moved.is_revert => within_max_stop(moved, self.revert(moved)).await,
             // The connection belonged to an earlier leader's requests.
@@ -181,30 +151,90 @@ impl VolumeMoves {
     }
 
     async fn copy_and_switch(&self, moved: &VolumeMove) -> Result<(), Failure> {
-        // The volume may be returning to a node that still has its old data under the volume's name.
-        volume_copies::settle(&self.cluster, &self.broker, |it| {
-            it.node == moved.to && moved.volumes.contains_key(&it.of)
-        })
-        .await;
-        let state = self.cluster.read();
-        let images = checked(&state, moved)?.images();
-        let mut transfer = Transfer::open(self, &state, moved, images).await?;
-        let mut previous = Duration::MAX;
-        for number in 1.. {
-            let began = Instant::now();
-            transfer.live_pass().await?;
-            let took = began.elapsed();
-            if (took < SHORT_PASS || took > previous / 3 * 2 || number >= MAX_PASSES) && self.try_stop(moved).await? {
+        self.rename_old_data(moved).await;
+        let mut transfer = self.connect(moved).await?;
+        loop {
+            if transfer.live_pass(|report| self.note_progress(moved.id, report)).await? && self.try_stop(moved).await? {
                 break;
             }
-            previous = took;
         }
         within_max_stop(moved, async {
             self.await_stop(moved).await;
-            transfer.final_pass().await?;
+            transfer.final_pass(|report| self.note_progress(moved.id, report)).await?;
             self.switch(moved, moved.stops + 1).await
         })
         .await
+    }
+
+    /// Fills a revert's incoming copies while the replicas still run, and then stops them.
+    async fn restore(&self, moved: &VolumeMove) -> Result<(), Failure> {
+        self.rename_old_data(moved).await;
+        self.connect(moved).await?.final_pass(|report| self.note_progress(moved.id, report)).await?;
+        Ok(self.step(moved, MoveStep::Stop).await?)
+    }
+
+    /// The new node may still have earlier data under the volumes' names, and so may the node of a revert's source.
+    async fn rename_old_data(&self, moved: &VolumeMove) {
+        volume_copies::settle(&self.cluster, &self.broker, |copy| {
+            moved
+                .volumes
+                .get(&copy.of)
+                .is_some_and(|volume| copy.node == moved.to || volume.source.as_ref() == Some(&copy.name))
+        })
+        .await;
+    }
+
+    async fn connect(&self, moved: &VolumeMove) -> Result<Transfer, Failure> {
+        let state = self.cluster.read();
+        let group = checked(&state, moved)?;
+        let receive = wire::ReceiveVolumes {
+            copies: moved.volumes.values().map(|volume| volume.incoming.to_string()).collect(),
+            epoch: moved.epoch.0,
+            bytes: moved.options.bytes,
+            images: if moved.from == moved.to { Vec::new() } else { group.images().into_iter().collect() },
+            ..Default::default()
+        };
+        let (mut from, mut volumes) = (&moved.from, Vec::new());
+        for (name, volume) in &moved.volumes {
+            let (name, epoch) = match &volume.source {
+                Some(source) => {
+                    let copy = state
+                        .volume_copies
+                        .get(source)
+                        .ok_or_else(|| Failure::Permanent(format!("{source} is gone")))?;
+                    from = &copy.node;
+                    (source, copy.epoch)
+                }
+                None => (name, volume.old_epoch),
+            };
+            volumes.push(volume_transfer::source(&state, name, from, epoch));
+        }
+        let MoveOptions { bits_per_second, verify, .. } = moved.options;
+        let send = wire::SendVolumes { volumes, bits_per_second, verify, ..Default::default() };
+        let mut transfer = Transfer::open(&self.broker, &state, [from, &moved.to], send, receive).await?;
+        let MoveProgress { advanced, failed_connections, .. } = self.progress(moved.id);
+        match transfer.await_connection().await {
+            Err(error @ AskError::Failed { .. }) if advanced.is_none() => {
+                self.update(moved.id, |progress| progress.failed_connections += 1);
+                let is_last = failed_connections + 1 >= CONNECTION_ATTEMPTS;
+                return Err(if is_last { Failure::Permanent(error.to_string()) } else { error.into() });
+            }
+            connected => connected?,
+        }
+        self.update(moved.id, |progress| {
+            (progress.sent, progress.passes) = (0, 0);
+            progress.waits_for.clear();
+            progress.advanced.get_or_insert_with(Instant::now);
+        });
+        Ok(transfer)
+    }
+
+    fn note_progress(&self, id: Version, wire::SendProgress { sent, passes, .. }: wire::SendProgress) {
+        self.update(id, |progress| {
+            if (sent, passes) != (progress.sent, progress.passes) {
+                (progress.sent, progress.passes, progress.advanced) = (sent, passes, Some(Instant::now()));
+            }
+        });
     }
 
     /// Stops the replicas if that is allowed now. Otherwise returns false when it is time for another pass.
@@ -278,7 +308,14 @@ impl VolumeMoves {
     }
 
     async fn finish(&self, moved: &VolumeMove) -> Result<(), Failure> {
+        self.rename_old_data(moved).await;
         for (name, volume) in &moved.volumes {
+            if self.cluster.read().copies_of(name).any(|copy| copy.node == moved.to && !copy.is_renamed) {
+                return Err(Failure::Transient(format!(
+                    "node {} has not yet renamed the earlier data of {name}",
+                    moved.to
+                )));
+            }
             let epochs = [volume.incoming_epoch, moved.epoch];
             volume_copies::rename(&self.broker, &moved.to, [&volume.incoming, name], epochs).await?;
         }
@@ -307,7 +344,14 @@ fn checked<'a>(state: &'a ClusterState, moved: &VolumeMove) -> Result<VolumeGrou
         return Err(Failure::Transient(format!("node {} is unreachable", moved.to)));
     }
     let changed = || Failure::Permanent("its services now use other volumes; move it again".to_owned());
-    let group = VolumeGroup::of(state, moved.volumes.keys().next().ok_or_else(changed)?)?;
+    let first = moved.volumes.keys().next().ok_or_else(changed)?;
+    if moved.is_revert {
+        if moved.from != moved.to {
+            Revert::check_target(state, first, &moved.volumes.keys().cloned().collect_set(), Some(&moved.to))?;
+        }
+        return Ok(VolumeGroup::in_place(state, first)?);
+    }
+    let group = VolumeGroup::of(state, first)?;
     if !group.volumes.iter().eq(moved.volumes.keys()) {
         return Err(changed());
     }

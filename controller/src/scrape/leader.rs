@@ -1,4 +1,4 @@
-//! The metrics of services and nodes. Only the leader exports them, so that a sum counts each once.
+//! The metrics of services, volumes and nodes. Only the leader exports them, so that a sum counts each once.
 
 use std::{fmt, time::Duration};
 
@@ -46,6 +46,19 @@ pub(super) fn encode(state: &ClusterState, clock: &Clock, encoder: &mut Descript
         })
     });
     gauges("service_last_recovery_seconds", "Duration of the latest recovery from a failure", phases.collect())?;
+
+    let (users, mut missed, mut ages) = (state.volume_users(), Vec::new(), Vec::new());
+    for (name, volume) in &state.volumes {
+        if volume.spec.snapshots.is_some() && !users.get(name).is_empty() {
+            let labels = vec![("volume", name.to_string())];
+            missed.push((labels.clone(), volume.missed_snapshots.as_ref().map_or(0, |missed| missed.count).into()));
+            ages.extend(
+                state.automatic_snapshots(name).first().map(|copy| (labels, clock.now.since(copy.since).as_secs_f64())),
+            );
+        }
+    }
+    gauges("volume_missed_snapshots", "Failed attempts since the volume's last snapshot", missed)?;
+    gauges("volume_snapshot_age_seconds", "Age of the volume's last automatic snapshot", ages)?;
 
     let nodes = |series: fn(&Node) -> (Labels, f64)| state.nodes.values().map(|node| series(node)).collect();
     let ready = |node: &Node| (vec![("node", node.id.to_string())], f64::from(node.state == NodeState::Ready));

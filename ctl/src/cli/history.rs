@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use clap_complete::ArgValueCompleter;
 
-use super::{ComposeOptions, ForceUpdate, Kind, Output, Reveal, Waiting};
+use super::{ComposeOptions, Confirm, ForceUpdate, Kind, Output, Reveal, Waiting};
 use crate::complete;
 
 pub(super) const HISTORY: &str = "\
@@ -22,9 +22,13 @@ Shows the plan and applies it, like `rctl apply`. Configs are restored too; \
 secrets keep their current content. Services that were added since are kept, unless you pass --prune. \
 Fails without a change if an image or sent files are gone.
 
+With --data, the stack stops, and its volumes with `x-snapshots` return to the snapshot from the end of that revision. \
+Their present data is kept as a copy.
+
 Examples:
   rctl rollback shop
   rctl rollback shop 5
+  rctl rollback shop --data
   rctl rollback --prune shop 5";
 
 pub(super) const WHY: &str = "\
@@ -87,6 +91,14 @@ pub struct Rollback {
     /// Also remove the stack's services that this revision did not have
     #[arg(long)]
     pub prune: bool,
+    /// Also return the volumes to their data from that revision
+    #[arg(long)]
+    pub data: bool,
+    #[command(flatten)]
+    pub sure: Confirm,
+    /// Take no snapshot of the volumes with `x-snapshots` first
+    #[arg(long)]
+    pub no_snapshot: bool,
     #[command(flatten)]
     pub waiting: Waiting,
     #[command(flatten)]

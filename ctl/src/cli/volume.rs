@@ -13,8 +13,8 @@ pub enum Volume {
     /// List the volumes, and where their data is
     #[command(after_help = "\
 A volume whose name begins with _ is an anonymous volume of one replica, as in `volumes: [/data]`. \"vm2 (unknown)\" \
-is data on that node's disk that the cluster has no record of. NAME.copy-N is a copy that a move is writing or has \
-left behind.
+is data on that node's disk that the cluster has no record of. Snapshots and other copies are listed with their \
+node, reason and age. `rctl volume revert` returns to one; those marked \"kept\" stay until you remove them.
 
 Examples:
   rctl volume ls
@@ -90,24 +90,38 @@ Examples:
   rctl volume move --cancel shop_data")]
     Move(MoveVolume),
 
-    /// Return a volume to the copy that a move left on its old node
+    /// Take a snapshot of a volume while it is in use
     #[command(after_help = "\
-What was written since that move is not in the copy. The present data is kept as another copy until you remove it. If \
-the present node is Down, confirm with `rctl node fence` that it is off.
+Copies the volume, and those mounted together with it, to another node; or to its own, if there is no other. Containers \
+that can write to them are frozen for the last changes, and their clients wait. Prints the snapshot's name, which \
+`rctl volume revert`, `export` and `rm` accept. It is kept until you remove it. Ctrl-C cancels it.
+
+For automatic snapshots, set `x-snapshots: 1h` on the volume in the Compose file.
 
 Examples:
-  rctl volume revert shop_data
-  rctl volume revert shop_data.copy-42 --yes")]
-    Revert {
-        /// The volume, for its newest copy; or a copy
-        #[arg(value_name = "VOLUME", add = ArgValueCompleter::new(complete::volumes))]
-        name: String,
-        #[command(flatten)]
-        sure: Confirm,
-    },
+  rctl volume snapshot shop_data
+  rctl volume snapshot shop_data friday      named shop_data.snapshot-friday")]
+    Snapshot(SnapshotVolume),
+
+    /// Return a volume to a snapshot or another copy of its data
+    #[command(after_help = "\
+Asks first, and restarts the volume's replicas. Volumes that were copied together are reverted together. The present data \
+is kept as another copy until you remove it. If the volume's host is lost, confirm with `rctl node fence` that it is \
+off: the replicas then start on another node.
+
+With --node, the volume uses the data that this node has under the volume's own name. `rctl ps` gives that command when \
+it applies.
+
+Examples:
+  rctl volume revert shop_data               the newest copy
+  rctl volume revert shop_data.snapshot-friday --yes
+  rctl node fence vm2 && rctl volume revert shop_data")]
+    Revert(RevertVolume),
 
     /// Use the data that a node has under a volume's name
-    #[command(after_help = "\
+    #[command(
+        hide = true,
+        after_help = "\
 Use it when `rctl volume ls` shows the data as \"vm2 (unknown)\", as after restoring a cluster backup from before a \
 move. The volume's replicas then start on that node. It fails if the present node still has the data, or is Down and \
 not fenced. Nothing is deleted: what the volume has on other nodes is renamed to NAME-abandoned-N.
@@ -115,7 +129,8 @@ not fenced. Nothing is deleted: what the volume has on other nodes is renamed to
 For an anonymous volume, this chooses between the data that its replica has written on different nodes.
 
 Examples:
-  rctl volume adopt --node vm2 shop_data")]
+  rctl volume adopt --node vm2 shop_data"
+    )]
     Adopt {
         /// The volumes' names
         #[arg(required = true, value_name = "VOLUME", add = ArgValueCompleter::new(complete::volumes))]
@@ -127,17 +142,19 @@ Examples:
 
     /// Export a volume's files as a tar archive
     #[command(after_help = "\
-The export is not a consistent snapshot if files change: stop the service first, or have its database write a dump.
+A volume whose files change is not exported consistently: export a snapshot of it instead.
 
 Examples:
   rctl volume export shop_data -o data.tar
+  rctl volume export shop_data.snapshot-friday -o data.tar
   rctl volume export shop_data | gzip > data.tar.gz")]
     Export(ExportVolume),
 
     /// Add the files of a tar archive to a volume, or replace its content
     #[command(after_help = "\
 Files with the same names are overwritten, others are kept. If a running container has the volume mounted, an archive \
-that would overwrite a file is refused. To restore a database, stop it and use --replace.
+that would overwrite a file is refused. To restore a database, stop it and use --replace. That also works if the \
+volume's node is lost and fenced.
 
 Without --replace, the volume is created if it does not exist. The archive may be compressed with gzip, zstd, xz or \
 bzip2.
@@ -217,8 +234,33 @@ pub struct MoveLimits {
 }
 
 #[derive(Debug, Args)]
-pub struct ExportVolume {
+pub struct SnapshotVolume {
     /// The volume
+    #[arg(value_name = "VOLUME", add = ArgValueCompleter::new(complete::volumes))]
+    pub volume: String,
+    /// The end of the snapshot's name [default: a number]
+    #[arg(value_name = "NAME")]
+    pub label: Option<String>,
+    /// Fail rather than freeze the writers for longer [default: the volume's `max_pause`, or 10s]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub max_pause: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub struct RevertVolume {
+    /// The volume, for its newest copy; or a copy. With --node, several volumes
+    #[arg(required = true, value_name = "VOLUME", add = ArgValueCompleter::new(complete::volumes))]
+    pub names: Vec<String>,
+    /// Use the data that this node has under the volume's name
+    #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
+    pub node: Option<String>,
+    #[command(flatten)]
+    pub sure: Confirm,
+}
+
+#[derive(Debug, Args)]
+pub struct ExportVolume {
+    /// The volume, a snapshot or another copy
     #[arg(value_name = "VOLUME", add = ArgValueCompleter::new(complete::volumes))]
     pub name: String,
     /// The file to write [default: standard output]
@@ -240,7 +282,7 @@ pub struct ImportVolume {
     /// The node to import to, if none has the volume's data yet or several have their own copy
     #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
     pub node: Option<String>,
-    /// Make the archive the whole content, and keep the old one as VOLUME-replaced-N
+    /// Make the archive the whole content, and keep the old one as a copy
     #[arg(long)]
     pub replace: bool,
     /// Overwrite files even while a running container has the volume mounted

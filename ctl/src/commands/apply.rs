@@ -6,8 +6,8 @@ mod rollback;
 pub(super) mod sources;
 
 use roster_client::{
-    Client, ConnectOptions,
-    apply::{Wanted, apply_plan, request_plan},
+    Client, ConnectOptions, Volumes,
+    apply::{Wanted, apply_plan, request_plan, take_snapshots},
     converge::Goal,
     force,
     images::Purpose,
@@ -65,6 +65,7 @@ pub(super) async fn apply(args: Apply, options: &ConnectOptions) -> Result<Outco
         &wanted,
         args.spec.prune,
         (!args.quiet).then_some(args.spec.reveal),
+        (!args.no_snapshot).then(|| roster_client::volumes_over(transport.clone())),
         async |plan| {
             if unchecked.is_none() {
                 let report =
@@ -116,12 +117,13 @@ fn warn(report: Report) -> Vec<ServicePlan> {
 }
 
 /// Plans and applies, and plans again if the cluster changed in between. `look` sees each plan before it is printed.
-/// Without `reveal`, nothing is printed.
+/// Without `reveal`, nothing is printed. Without `snapshot_client`, no snapshots are taken first.
 pub(super) async fn plan_and_apply(
     client: &mut Client,
     wanted: &Wanted,
     prune: bool,
     reveal: Option<Reveal>,
+    mut snapshot_client: Option<Volumes>,
     mut look: impl AsyncFnMut(&StackPlan),
 ) -> Result<(Version, StackPlan), Error> {
     let (mut tries, mut printed, mut is_confirmed) = (0, None, false);
@@ -149,6 +151,15 @@ pub(super) async fn plan_and_apply(
         }
         if !is_confirmed {
             is_confirmed = confirm_stops(&plan)?;
+        }
+        if let Some(mut volumes) = snapshot_client.take_if(|_| plan.volumes_to_snapshot().next().is_some()) {
+            let print = |text: &str| {
+                if reveal.is_some() {
+                    anstream::eprintln!("{text}");
+                }
+            };
+            print("Taking a snapshot of the data first; --no-snapshot skips that.");
+            take_snapshots(&mut volumes, &plan, |taken| print(&render::volumes::snapshot(taken))).await?;
         }
         match apply_plan(client, wanted, prune, plan.base).await.map_err(Error::from) {
             Ok(version) => return Ok((version, plan)),

@@ -1,12 +1,8 @@
-//! `history`, `diff` of revisions, and `rollback`.
+//! `history`, and `diff` of revisions.
 
 use std::collections::BTreeSet;
 
-use roster_client::{
-    Client, ConnectOptions, all,
-    apply::{Wanted, request_plan},
-    force,
-};
+use roster_client::{Client, all};
 use roster_model::{
     collect::CollectBTree,
     report::{Revision, ServiceView, StackPlan},
@@ -15,9 +11,9 @@ use roster_proto::wire;
 use roster_views::history::{DifferenceInfo, RevisionInfo};
 use tonic::{Code, Status};
 
-use super::{apply, now, print, unknown, write_out};
+use super::{now, print, unknown, write_out};
 use crate::{
-    cli::{Diff, History, Revisions, Rollback},
+    cli::{Diff, History, Revisions},
     error::{Error, Outcome},
     render::history,
 };
@@ -75,19 +71,4 @@ async fn only_stack(client: &mut Client, typed: &str) -> Result<String, Error> {
         (Some(stack), true) => Ok(stack),
         _ => Err(Error::Usage(format!("which stack? Write `rctl diff STACK {typed}`"))),
     }
-}
-
-pub(super) async fn roll_back(args: Rollback, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
-    let wanted = Wanted::Earlier(wire::EarlierStack { stack: args.stack, revision: args.revision.unwrap_or_default() });
-    if args.dry_run {
-        let plan = request_plan(client, &wanted, args.prune).await?;
-        apply::warn_of_rollback(&plan);
-        write_out(&apply::plan_text(&plan, args.reveal))?;
-        return Ok(if plan.changes_anything() { Outcome::Changes } else { Outcome::Done });
-    }
-    let carried =
-        apply::plan_and_apply(client, &wanted, args.prune, (!args.quiet).then_some(args.reveal), async |_| {}).await?;
-    let services = carried.1.services.iter().map(|it| it.service.clone()).collect_set();
-    force::updates(args.force.force, services, options, apply::converged(client, carried, args.waiting, args.quiet))
-        .await
 }

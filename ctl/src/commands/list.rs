@@ -3,6 +3,7 @@
 use roster_client::{Client, ConnectOptions, all, diagnosis, lookup};
 use roster_model::{
     cause::Cause,
+    collect::CollectBTree,
     report::{RolloutHold, ServiceView},
     service_state::Problem,
     task::{Task, TaskState},
@@ -15,7 +16,7 @@ use super::{fault, node_list::problems_behind, note_if_empty, now, print_listing
 use crate::{
     cli::{Ps, Services},
     error::{Error, Outcome},
-    render::{self, list, rollout, screen, table::clean},
+    render::{self, list, notice, rollout, screen, table::clean},
 };
 
 pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
@@ -63,7 +64,7 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOp
     Ok(Outcome::Done)
 }
 
-/// Lines about downloads, and about updates that have failed before they had a task. A task whose image is arriving
+/// Lines about downloads, data, and updates that have failed before they had a task. A task whose image is arriving
 /// loses the error of an earlier attempt.
 async fn preparations(client: &Client, filter: wire::Filter, tasks: &mut [Task]) -> Result<Vec<String>, Error> {
     let services: Vec<ServiceView> =
@@ -88,10 +89,12 @@ async fn preparations(client: &Client, filter: wire::Filter, tasks: &mut [Task])
     }
     let failed =
         services.iter().filter(|view| view.assessment.problem == Some(Problem::UpdateFailed) && view.updated == 0);
+    let data_warnings = services.iter().flat_map(|view| &view.assessment.data_warnings).collect_set();
     Ok(downloads
         .iter()
         .map(render::diagnosis::download)
         .chain(failed.map(|view| clean(&list::service_line(view, &[]))))
+        .chain(data_warnings.into_iter().map(|warning| notice::warning(warning)))
         .collect())
 }
 

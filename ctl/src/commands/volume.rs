@@ -1,7 +1,8 @@
-//! `volume ls|inspect|create|rm|prune|move|revert|adopt|export|import`.
+//! `volume ls|inspect|create|rm|prune|move|snapshot|revert|adopt|export|import`.
 
 pub(super) mod copies;
 pub(super) mod moves;
+pub(super) mod revert;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,7 @@ use roster_client::{ConnectOptions, Volumes, all};
 use roster_model::{
     collect::CollectBTree,
     id::{ServiceId, VolumeName},
-    report::{ServiceView, VolumeView},
+    report::{CopyRole, ServiceView, VolumeView},
     spec::FileSystem,
 };
 use roster_proto::wire;
@@ -23,9 +24,9 @@ use super::{
     write_out,
 };
 use crate::{
-    cli::{CreateVolume, ExportVolume, ImportVolume, RemoveVolumes, Volume},
+    cli::{CreateVolume, ExportVolume, ImportVolume, RemoveVolumes, SnapshotVolume, Volume},
     error::{Error, Outcome},
-    render::{style::BUSY, volumes},
+    render::{notice, style::BUSY, volumes},
 };
 
 pub(super) async fn run(args: Volume, connect_options: &ConnectOptions) -> Result<Outcome, Error> {
@@ -54,7 +55,12 @@ pub(super) async fn run(args: Volume, connect_options: &ConnectOptions) -> Resul
             }
         }
         Volume::Create(args) => create(args, &mut client).await?,
-        Volume::Rm(RemoveVolumes { names, force }) => remove(&mut client, names, force).await?,
+        Volume::Rm(RemoveVolumes { names, force }) => {
+            remove(&mut client, names.clone(), force).await?;
+            if force {
+                revert::note_completed_jobs(&mut client, connect_options, names).await?;
+            }
+        }
         Volume::Prune { all, sure } => {
             let found = listed(&mut client, Vec::new(), false).await?;
             let names: Vec<String> =
@@ -72,15 +78,14 @@ pub(super) async fn run(args: Volume, connect_options: &ConnectOptions) -> Resul
             files::save(stream, |piece| piece.data, output).await?;
         }
         Volume::Move(args) => return moves::run(args, &mut client).await,
-        Volume::Revert { name, sure } => return moves::revert(name, &sure, &mut client).await,
-        Volume::Adopt { names, node } => {
-            for name in names {
-                let request = wire::AdoptVolumeRequest { name: name.clone(), node: node.clone() };
-                client.adopt(request).await.map_err(|status| unknown(status, "adopt volumes"))?;
-                write_out(&format!("{name} now uses the data on {node}\n"))?;
-            }
+        Volume::Snapshot(args) => snapshot(args, &mut client).await?,
+        Volume::Revert(args) => return revert::run(args, &mut client, connect_options).await,
+        Volume::Adopt { names, node } => revert::adopt(&mut client, &names, &node).await?,
+        Volume::Import(args) => {
+            let replaced = Vec::from_iter(args.replace.then(|| args.name.clone()));
+            import(args, &mut client).await?;
+            revert::note_completed_jobs(&mut client, connect_options, replaced).await?;
         }
-        Volume::Import(args) => import(args, &mut client).await?,
     }
     Ok(Outcome::Done)
 }
@@ -117,7 +122,13 @@ pub(super) async fn remove(client: &mut Volumes, names: Vec<String>, force: bool
         true => format!("abandoned the data of {name}: its services start with an empty volume\n"),
         false => format!("removed {name}\n"),
     };
-    write_out(&names.iter().map(reported).collect::<String>())
+    write_out(&names.iter().map(reported).collect::<String>())?;
+    for VolumeView { name, copy, .. } in listed(client, Vec::new(), false).await? {
+        if let Some(copy) = copy.filter(|copy| copy.role == CopyRole::Kept && names.contains(&copy.of.to_string())) {
+            notice::note(&format!("{name} ({}) stays until `rctl volume rm {name}`", copy.description()));
+        }
+    }
+    Ok(())
 }
 
 async fn warn_of_running_users(client: &mut Volumes, options: &ConnectOptions, name: &str) -> Result<(), Error> {
@@ -128,10 +139,25 @@ async fn warn_of_running_users(client: &mut Volumes, options: &ConnectOptions, n
     let is_stopped = |id: &ServiceId| services.iter().any(|view| view.id == *id && view.wanted == 0 && view.converged);
     for service in users.filter(|id| !is_stopped(id)) {
         anstream::eprintln!(
-            "{BUSY}warning:{BUSY:#} {service} uses {name}: a running database may be exported in an inconsistent state"
+            "{BUSY}warning:{BUSY:#} {service} uses {name}: a running database may be exported in an inconsistent state; \
+             export a snapshot from `rctl volume snapshot {name}` instead"
         );
     }
     Ok(())
+}
+
+async fn snapshot(
+    SnapshotVolume { volume, label, max_pause }: SnapshotVolume,
+    client: &mut Volumes,
+) -> Result<(), Error> {
+    let max_pause_ms = max_pause.map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
+    let request = wire::SnapshotRequest { volume: volume.clone(), label, stack: None, max_pause_ms };
+    let taken = client.snapshot(request).await.map_err(|status| unknown(status, "take snapshots"))?.into_inner();
+    anstream::eprintln!("{}", volumes::snapshot(&taken));
+    match taken.snapshots.get(&volume) {
+        Some(name) => write_out(&format!("{name}\n")),
+        None => Err(Error::Refused(format!("the controller's response has no snapshot of {volume}"))),
+    }
 }
 
 async fn create(args: CreateVolume, client: &mut Volumes) -> Result<(), Error> {
@@ -151,7 +177,7 @@ async fn create(args: CreateVolume, client: &mut Volumes) -> Result<(), Error> {
     }
     let file_system = (!options.is_empty()).then(|| file_system.into());
     let labels: BTreeMap<String, String> = labels.into_iter().collect_map();
-    let spec = wire::VolumeSpec { file_system, labels, external: false };
+    let spec = wire::VolumeSpec { file_system, labels, ..Default::default() };
     client.create(wire::CreateVolumeRequest { name: name.clone(), spec: Some(spec) }).await?;
     write_out(&format!("{name}\n"))
 }

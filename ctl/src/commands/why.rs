@@ -118,6 +118,9 @@ async fn diagnose(client: &Client, filter: wire::Filter, tasks: &[Task]) -> Resu
             .iter()
             .map(|download| render::diagnosis::download(download) + "\n"),
     );
+    for warning in services.iter().flat_map(|view| &view.assessment.data_warnings).collect_set() {
+        text += &(notice::warning(warning) + "\n");
+    }
     Ok(if text.is_empty() { text } else { format!("\n{text}") })
 }
 

@@ -27,7 +27,7 @@ pub(super) fn mark(action: ServiceAction) -> (&'static str, &'static str, Style)
     }
 }
 
-/// Renders the changes to networks, secrets and configs.
+/// Renders the changes to networks, secrets, configs and snapshots.
 pub(super) fn beside(out: &mut String, plan: &StackPlan) {
     for network in &plan.networks {
         let (sign, word, style) = mark(network.action);
@@ -38,6 +38,16 @@ pub(super) fn beside(out: &mut String, plan: &StackPlan) {
         let (sign, word, style) = mark(file.action);
         let word = if file.action == ServiceAction::Update { "changed" } else { word };
         let _ = writeln!(out, "{style}{sign} {}{style:#}  {word}", file.file);
+    }
+    for snapshots in &plan.snapshots {
+        if let Some(change) = snapshots.change() {
+            let (sign, _, style) = mark(match (snapshots.before, snapshots.after) {
+                (None, _) => ServiceAction::Create,
+                (_, None) => ServiceAction::Remove,
+                _ => ServiceAction::Update,
+            });
+            let _ = writeln!(out, "{style}{sign} snapshots of {}{style:#}  {change}", snapshots.volume);
+        }
     }
 }
 
@@ -64,6 +74,13 @@ pub fn plan(plan: &StackPlan, now: Timestamp) -> String {
             let _ = writeln!(out, "    {}", clean(scaling));
         }
         slots(&mut out, service, now);
+    }
+    if let Some(new) = plan.snapshots.iter().find(|snapshots| snapshots.before.or(snapshots.after).is_none()) {
+        let _ = writeln!(
+            out,
+            "{FAINT}Volume {} gets no snapshots; `x-snapshots: 1h` on it takes one every hour.{FAINT:#}",
+            new.volume
+        );
     }
     if plan.changes_anything() {
         let count =

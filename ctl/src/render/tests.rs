@@ -271,6 +271,7 @@ fn replicas_with_a_gap_between_their_numbers_get_separate_lines() {
         warnings: Vec::new(),
     };
     let stack = StackPlan {
+        snapshots: vec![],
         stack: "hello".parse().unwrap(),
         base: Version(7),
         services: vec![service],
@@ -302,8 +303,14 @@ fn a_volume_of_one_replica_does_not_pin_the_others() {
         warnings: Vec::new(),
         docker_api: None,
     }];
-    let stack =
-        StackPlan { stack: "shop".parse().unwrap(), base: Version(1), networks: vec![], files: vec![], services };
+    let stack = StackPlan {
+        snapshots: vec![],
+        stack: "shop".parse().unwrap(),
+        base: Version(1),
+        networks: vec![],
+        files: vec![],
+        services,
+    };
     let text = plan::plan(&stack, Timestamp(0));
     assert!(text.contains("volume db-2 will be created on vm2 and keeps its replica there"), "{text}");
 }
@@ -320,6 +327,7 @@ fn a_plan_tells_fields_and_slots() {
     let mut stuck = slot(1, SlotAction::Start, None);
     stuck.cause = Some(Cause::NoNode { rejections: vec![] });
     let stack = StackPlan {
+        snapshots: vec![],
         stack: "hello".parse().unwrap(),
         base: Version(7),
         networks: vec![],
@@ -396,7 +404,7 @@ fn a_plan_tells_fields_and_slots() {
         ],
     };
     insta::assert_snapshot!("plan", plain(&plan::plan(&stack, NOW)));
-    let nothing = StackPlan { services: vec![], files: vec![], ..stack };
+    let nothing = StackPlan { snapshots: vec![], services: vec![], files: vec![], ..stack };
     insta::assert_snapshot!("plan_nothing", plain(&plan::plan(&nothing, NOW)));
 }
 

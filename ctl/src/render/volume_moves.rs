@@ -1,9 +1,13 @@
 //! Describes volume moves.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use roster_model::units::{Bytes, HumanDuration};
+use roster_model::{
+    time::Timestamp,
+    units::{Bytes, HumanDuration},
+};
 use roster_proto::wire::{VolumeMove, volume_move::Phase};
+use roster_views::time::ago;
 
 pub fn dry_run(moved: &VolumeMove) -> String {
     let VolumeMove { volumes, from, to, bytes, replicas, .. } = moved;
@@ -18,7 +22,10 @@ pub fn beginning(moved: &VolumeMove) -> String {
     let VolumeMove { volumes, from, to, bytes, restored_copy, .. } = moved;
     match restored_copy.is_empty() {
         true => format!("moving {} ({}) from {from} to {to}", volumes.join(", "), Bytes(*bytes)),
-        false => format!("returning {} from {from} to the copy on {to}", volumes.join(", ")),
+        false => {
+            let age = ago(SystemTime::now().into(), Timestamp(moved.restored_since));
+            format!("reverting {} to {restored_copy}, which is {age} old", volumes.join(", "))
+        }
     }
 }
 
@@ -46,13 +53,17 @@ pub fn status(moved: &VolumeMove, rate: Option<u64>) -> String {
     }
 }
 
-pub fn done(moved: &VolumeMove) -> String {
+/// `restored_copy` is empty unless the move was a revert.
+pub fn done(moved: &VolumeMove, restored_copy: &str) -> String {
     let VolumeMove { volumes, from, to, old_copies, .. } = moved;
     let kept = match old_copies.is_empty() {
         true => String::new(),
         false => format!("; {from} keeps {}", old_copies.join(", ")),
     };
-    format!("moved {} to {to}{kept}\n", volumes.join(", "))
+    match restored_copy {
+        "" => format!("moved {} to {to}{kept}\n", volumes.join(", ")),
+        copy => format!("reverted {} to {copy}, now on {to}{kept}\n", volumes.join(", ")),
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,14 @@
 //! Renders volumes as tables and documents.
 
-use roster_model::{report::VolumeView, spec::FileSystem, time::Timestamp, units::Bytes};
+use std::time::Duration;
+
+use roster_model::{
+    report::VolumeView,
+    spec::FileSystem,
+    time::Timestamp,
+    units::{Bytes, HumanDuration},
+};
+use roster_proto::wire;
 use roster_views::time::ago;
 
 use super::{line, list::since, table::Table};
@@ -14,7 +22,7 @@ fn place(view: &VolumeView) -> String {
             let nodes = joined(&view.nodes.iter().map(ToString::to_string).chain(unknown).collect::<Vec<_>>());
             match (&view.moving_to, &view.copy) {
                 (Some(node), _) => format!("{nodes} (moving to {node})"),
-                (None, Some(copy)) => format!("{nodes} ({} copy)", copy.role.name()),
+                (None, Some(copy)) => format!("{nodes} ({})", copy.description()),
                 (None, None) => nodes,
             }
         }
@@ -46,6 +54,9 @@ pub fn details(view: &VolumeView, now: Timestamp) -> String {
     line(&mut out, "Used by", joined(&view.services));
     line(&mut out, "Stack", view.stack.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string));
     line(&mut out, "Created", since(now, view.copy.as_ref().map_or(view.created, |copy| copy.since)));
+    if let Some(policy) = view.spec.snapshots {
+        line(&mut out, "Snapshots", policy);
+    }
     if let Some(mounted) = &view.spec.file_system {
         line(
             &mut out,
@@ -57,6 +68,15 @@ pub fn details(view: &VolumeView, now: Timestamp) -> String {
         line(&mut out, "Label", format!("{key}={value}"));
     }
     out
+}
+
+pub fn snapshot(taken: &wire::SnapshotResponse) -> String {
+    let names = taken.snapshots.values().map(String::as_str).collect::<Vec<_>>().join(", ");
+    let node = if taken.is_local { format!("{}, the volume's own node", taken.node) } else { taken.node.clone() };
+    match taken.paused_ms.map(Duration::from_millis) {
+        Some(pause) => format!("Saved {names} on {node}, with a pause of {}.", HumanDuration(pause)),
+        None => format!("The data is unchanged since {names} on {node}."),
+    }
 }
 
 pub fn table(volumes: &[VolumeView], wide: bool, now: Timestamp) -> Table {

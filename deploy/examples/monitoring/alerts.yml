@@ -25,6 +25,11 @@ groups:
         annotations:
           summary: "The last run of {{ $labels.stack }}/{{ $labels.service }} failed"
           description: "Run `rctl logs {{ $labels.stack }}/{{ $labels.service }}`."
+      - alert: SnapshotsMissed
+        expr: max by (volume) (roster_volume_missed_snapshots) >= 3
+        annotations:
+          summary: "Volume {{ $labels.volume }} has no current snapshot"
+          description: "Run `rctl ps` for the cause."
       - alert: QuorumLost
         expr: absent(roster_raft_leader == 1 or roster_agent_has_leader == 1)
         for: 30s

@@ -1,12 +1,14 @@
 //! Plans and applies a stack.
 
+use std::collections::BTreeSet;
+
 use roster_model::{
     id::Version,
     report::{ServiceAction, ServicePlan, StackPlan},
 };
 use roster_proto::wire;
 
-use crate::{Client, Error};
+use crate::{Client, Error, Volumes};
 
 /// What is to be applied.
 #[derive(Debug)]
@@ -38,6 +40,13 @@ pub async fn request_plan(client: &mut Client, wanted: &Wanted, prune: bool) -> 
     if matches!(wanted, Wanted::File(stack) if has_probes(stack)) && !response.knows_probes {
         let message = "the controller runs an earlier release, which does not know `x-http`, `x-tcp`, `x-grpc`, \
                        `x-readiness`, `post_start` and `pre_stop`: upgrade the controllers first";
+        return Err(tonic::Status::failed_precondition(message).into());
+    }
+    if let Wanted::File(stack) | Wanted::Services(stack, _) = wanted
+        && stack.volumes.values().any(|volume| volume.snapshots.is_some())
+        && !response.knows_snapshots
+    {
+        let message = "the controller runs an earlier release, which does not know `x-snapshots`: upgrade it first";
         return Err(tonic::Status::failed_precondition(message).into());
     }
     let mut plan: StackPlan = response.plan.unwrap_or_default().try_into()?;
@@ -80,6 +89,37 @@ fn has_probes(stack: &wire::StackSpec) -> bool {
         let has_network_probe = task.healthcheck.as_ref().is_some_and(|check| check.network.is_some());
         has_network_probe || task.readiness.is_some() || !task.post_start.is_empty() || !task.pre_stop.is_empty()
     })
+}
+
+/// Takes the snapshots that `rctl rollback --data` returns to, and reports each to `on_taken`.
+pub async fn take_snapshots(
+    client: &mut Volumes,
+    plan: &StackPlan,
+    mut on_taken: impl FnMut(&wire::SnapshotResponse),
+) -> Result<(), Error> {
+    let mut volumes: Vec<_> = plan.volumes_to_snapshot().collect();
+    // The shortest pause of a group applies to all its volumes.
+    volumes.sort_by_key(|(_, policy)| policy.max_pause);
+    let mut covered = BTreeSet::new();
+    for (volume, policy) in volumes {
+        if covered.contains(volume.as_str()) {
+            continue;
+        }
+        let max_pause_ms = u64::try_from(policy.max_pause.as_millis()).ok();
+        let request = wire::SnapshotRequest {
+            volume: volume.to_string(),
+            label: None,
+            stack: Some(plan.stack.to_string()),
+            max_pause_ms,
+        };
+        let taken = client.snapshot(request).await.map_err(|status| {
+            let advice = "Nothing was applied. With --no-snapshot, rctl continues without a snapshot.";
+            tonic::Status::new(status.code(), format!("{}\n{advice}", status.message()))
+        })?;
+        on_taken(taken.get_ref());
+        covered.extend(taken.into_inner().snapshots.into_keys());
+    }
+    Ok(())
 }
 
 /// Applies the stack as planned. Fails with `ABORTED` if the cluster has changed since the plan's `base`; plan again

@@ -354,6 +354,9 @@ pub(super) const VOLUME_OPTIONS: Section =
 pub(super) const NAMED_VOLUME: Section =
     Section { name: "a volume", path: "", known: &["name", "external", "driver", "driver_opts", "labels"], later: &[] };
 
+pub(super) const SNAPSHOTS: Section =
+    Section { name: "`x-snapshots`", path: "", known: &["every", "keep", "max_pause"], later: &[] };
+
 /// Keys of an entry of the top-level `secrets` or `configs`.
 pub(super) const FILE: Section = Section {
     name: "a secret or config",
@@ -462,6 +465,7 @@ mod tests {
             &VOLUME,
             &VOLUME_OPTIONS,
             &NAMED_VOLUME,
+            &SNAPSHOTS,
             &FILE,
             &FILE_MOUNT,
             &DRIVER_OPTS,

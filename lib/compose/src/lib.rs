@@ -77,6 +77,7 @@ mod secrets;
 mod send;
 mod service;
 mod shell_words;
+mod snapshots;
 mod sources;
 mod typos;
 mod units;

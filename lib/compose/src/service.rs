@@ -77,6 +77,7 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
     let rights = rights::read(context, &fields);
     let environment = environment::read(context, &fields);
     let kernel = kernel::read(context, &fields, &network, &rights.ipc);
+    super::snapshots::warn_if_misplaced(context, &fields);
     let singleton = singleton(context, &fields, &mode, deploy.update.order);
     let (mounts, pins, binds) = mounts::read(context, &fields);
     let task = TaskSpec {

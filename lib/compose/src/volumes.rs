@@ -17,6 +17,7 @@ use super::{
     deploy,
     keys::{DRIVER_OPTS, NAMED_VOLUME},
     problem::{Span, quoted},
+    snapshots,
     typos::nearest,
     yaml::{Entry, Node, Value},
 };
@@ -130,6 +131,7 @@ fn volume(context: &mut Context<'_>, entry: &Entry, stack: &StackName) -> Option
         let message = "a volume for each replica cannot be `external` or have `driver_opts`";
         context.error(span, message).help("remove that key; a replica uses an existing volume that has its name");
     }
+    let snapshots = snapshots::read(context, &fields, !external && fields.get("driver_opts").is_none());
     if external {
         for key in ["driver", "driver_opts", "labels"] {
             if let Some(other) = fields.entry(key) {
@@ -148,7 +150,7 @@ fn volume(context: &mut Context<'_>, entry: &Entry, stack: &StackName) -> Option
     }
     let file_system = fields.get("driver_opts").and_then(|node| file_system(context, node));
     let labels = fields.get("labels").map(|node| deploy::labels(context, node)).unwrap_or_default();
-    Some((name, VolumeSpec { file_system, labels, external }))
+    Some((name, VolumeSpec { file_system, labels, external, snapshots }))
 }
 
 /// Validates a name, and removes the spaces that Go's templates allow inside the braces.

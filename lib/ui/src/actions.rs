@@ -3,11 +3,13 @@
 mod action;
 mod compose;
 
+use std::collections::BTreeMap;
+
 use axum::{Json, extract::State};
 use prost::Message;
 use roster_client::{
     all,
-    apply::{Wanted, apply_plan, request_plan},
+    apply::{Wanted, apply_plan, request_plan, take_snapshots},
     images::Purpose,
     lookup,
     warnings::{Warning, check},
@@ -38,6 +40,7 @@ pub(crate) struct Plan {
     services: Vec<ServicePlanView>,
     networks: Vec<NetworkPlan>,
     files: Vec<FilePlan>,
+    snapshots: BTreeMap<String, String>,
     warnings: Vec<String>,
     /// Only for an apply or a rollback.
     base: Option<Base>,
@@ -147,12 +150,13 @@ pub(crate) async fn plan(State(app): Shared, Json(action): Json<Action>) -> Resu
                 let others = report.warnings.iter().filter(|warning| !matches!(warning, Warning::Planned(..)));
                 warnings.extend(others.map(ToString::to_string));
             }
-            let PlanView { base, services, networks, files, .. } = PlanView::from(&plan);
+            let PlanView { base, services, networks, files, snapshots, .. } = PlanView::from(&plan);
             Plan {
                 command,
                 services,
                 networks,
                 files,
+                snapshots,
                 warnings,
                 base: Some(Base { version: base, spec: digest(&wanted) }),
             }
@@ -175,6 +179,8 @@ pub(crate) async fn run(State(app): Shared, Json(Confirmed { action, base }): Js
             if base.spec != digest(&wanted) {
                 return Err(tonic::Status::aborted("an image or a file has changed since the plan").into());
             }
+            let plan = request_plan(&mut control, &wanted, prune).await?;
+            take_snapshots(&mut roster_client::volumes_over(app.transport.clone()), &plan, |_| {}).await?;
             apply_plan(&mut control, &wanted, prune, Version(base.version)).await?;
         }
         Call::Change(Change::Scale(request)) => _ = control.scale(request).await?,

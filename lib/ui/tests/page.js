@@ -259,10 +259,11 @@ services:
 
 /** Sets the warning in the page's state, because a real one takes a fenced node. */
 async function dataWarning() {
-  const warning = "runs without its earlier data, which is on h2: `rctl volume adopt --node h2 _shop_web.1_data` returns to it";
+  const warning = "runs without its earlier data, which is on h2: `rctl volume revert --node h2 _shop_web.1_data` returns to it";
   const setWarning = async (warning) => {
     const { state } = await import("/store.js");
     for (const task of state.tasks.values()) task.data_warning = warning;
+    state.services.get("shop/web").data_warnings = warning && ["volume shop_data has missed 3 snapshots"];
   };
   await page.evaluate(setWarning, warning);
   for (const path of ["services/shop/web", "replicas/shop/web.1"]) {
@@ -272,6 +273,8 @@ async function dataWarning() {
   }
   await see("runs without its earlier data", ".facts");
   await audit("data-warning");
+  await go("");
+  await see("has missed 3 snapshots", ".problems");
   await page.evaluate(setWarning, undefined);
 }
 

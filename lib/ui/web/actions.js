@@ -126,6 +126,7 @@ const planView = (plan, drained) => html`
   ${plan.warnings.map((warning) => html`<pre class="warning">${warning}</pre>`)}
   ${plan.networks.map(({ network, action }) => html`<h3>network ${network} <small>${action}</small></h3>`)}
   ${plan.files.map(({ name, action }) => html`<h3>secret or config ${name} <small>${action}</small></h3>`)}
+  ${Object.entries(plan.snapshots).map(([volume, change]) => html`<h3>snapshots of ${volume} <small>${change}</small></h3>`)}
   ${plan.services.map((service) => servicePlan(service, drained))}
   <p class="note">Equivalent command:</p>
   <code class="command">${plan.command}</code>`;

@@ -10,7 +10,7 @@ interface Service {
   name: string; stack: string; service: string; mode: string; kind: string; state: string; image: string; ports: string[];
   wanted: number; up: number; updated: number; finished: number; spec_version: number;
   converged: boolean; removing: boolean; stopped: boolean; applied: boolean; job: boolean; container: boolean;
-  waits: string | null; updated_at: string;
+  waits: string | null; data_warnings?: string[]; updated_at: string;
   rollout: "done" | "updating" | "paused" | "canary" | "rolled_back" | "undone" | "failed";
   autoscale?: { min: number; max: number };
   runs?: { next: string | null; last: { state: string; began: string; ended: string | null } | null };
@@ -64,6 +64,7 @@ interface ServicePlan extends Change {
 interface Plan {
   command: string; base: unknown; warnings: string[]; services: ServicePlan[];
   networks: { network: string; action: string }[]; files: { name: string; action: string }[];
+  snapshots: Record<string, string>;
 }
 
 /** Counters, except for memory and files. `at` is in microseconds since the node's boot. */
@@ -77,6 +78,7 @@ interface PastUsage { step: number; points: Point[]; gaps: string[] }
 interface LogLine { at: string; replica: string; text: string }
 
 interface Volume {
+  copy_reason: string | null; copied: string | null;
   name: string; nodes: string[]; unknown_on: string[]; services: string[]; created: string | null;
   moving_to: string | null; copy_of: string | null; copy_role: string | null;
 }

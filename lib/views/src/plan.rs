@@ -1,6 +1,9 @@
 //! Plans.
 
+use std::collections::BTreeMap;
+
 use roster_model::{
+    collect::CollectBTree,
     report::{FilePlan, NetworkPlan, ServiceAction, ServicePlan, SlotAction, StackPlan},
     spec::docker_api::Access,
 };
@@ -18,6 +21,9 @@ pub struct PlanView {
     pub networks: Vec<NetworkPlan>,
     /// Secrets and configs.
     pub files: Vec<FilePlan>,
+    /// The changes of `x-snapshots`, by volume.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub snapshots: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -57,6 +63,11 @@ impl From<&StackPlan> for PlanView {
             services: plan.services.iter().map(ServicePlanView::from).collect(),
             networks: plan.networks.clone(),
             files: plan.files.clone(),
+            snapshots: plan
+                .snapshots
+                .iter()
+                .filter_map(|plan| Some((plan.volume.to_string(), plan.change()?)))
+                .collect_map(),
         }
     }
 }

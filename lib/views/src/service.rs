@@ -29,6 +29,9 @@ pub struct ServiceInfo {
     pub waits: Option<String>,
     /// What the replicas that must leave their nodes wait for.
     pub moves_wait_for: Option<String>,
+    /// Missed snapshots of its volumes, and data that a lost node has brought back.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub data_warnings: Vec<String>,
     pub hold: Option<HoldInfo>,
     pub ports: Vec<String>,
     pub version: u64,
@@ -69,6 +72,7 @@ impl ServiceInfo {
             kind: kind(view),
             state: view.state().to_string(),
             moves_wait_for: view.assessment.blocked_moves.as_ref().map(|it| it.waits_for.clone()),
+            data_warnings: view.assessment.data_warnings.clone(),
             image: view.spec.task.image.clone(),
             wanted: view.wanted,
             up: view.up,

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use roster_model::{collect::CollectBTree, report::VolumeView};
+use roster_model::{
+    collect::CollectBTree,
+    report::{CopyView, VolumeView},
+};
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]
@@ -25,10 +28,13 @@ pub struct VolumeDocument {
     pub created: Option<String>,
     /// The node that it is being moved to.
     pub moving_to: Option<String>,
-    /// For a copy that a move is writing or has left behind: its volume.
+    /// For a snapshot or another copy: its volume.
     pub copy_of: Option<String>,
-    /// For a copy: `incoming`, `old`, `kept` or `discarded`.
+    /// For a copy: `incoming`, `old`, `kept`, `automatic`, `expired` or `discarded`.
     pub copy_role: Option<&'static str>,
+    /// For a copy: why it exists, and the time of its data.
+    pub copy_reason: Option<String>,
+    pub copied: Option<String>,
 }
 
 impl From<&VolumeView> for VolumeDocument {
@@ -55,6 +61,8 @@ impl From<&VolumeView> for VolumeDocument {
             moving_to: view.moving_to.as_ref().map(ToString::to_string),
             copy_of: view.copy.as_ref().map(|copy| copy.of.to_string()),
             copy_role: view.copy.as_ref().map(|copy| copy.role.name()),
+            copy_reason: view.copy.as_ref().map(CopyView::description),
+            copied: view.copy.as_ref().map(|copy| copy.since.to_string()),
         }
     }
 }

@@ -67,6 +67,8 @@ pub enum Feature {
     SentFiles,
     /// Fetching images from other nodes, and updating the images that their names refer to. No spec requires it.
     SharedImages,
+    /// Taking and restoring snapshots of volumes. No spec requires it.
+    Snapshots,
     /// [`TaskSpec::volume_files`]
     VolumeFiles,
     /// Markers that distinguish a volume's data from another directory of the same name. No spec requires it.
@@ -85,7 +87,7 @@ pub enum Feature {
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 37] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
@@ -115,6 +117,7 @@ impl Feature {
         Self::Secrets,
         Self::SentFiles,
         Self::SharedImages,
+        Self::Snapshots,
         Self::VolumeFiles,
         Self::VolumeIdentity,
         Self::VolumeImportModes,
@@ -156,6 +159,7 @@ impl Feature {
             Self::Secrets => "secrets",
             Self::SentFiles => "sent_files",
             Self::SharedImages => "shared_images",
+            Self::Snapshots => "snapshots",
             Self::VolumeFiles => "volume_files",
             Self::VolumeIdentity => "volume_identity",
             Self::VolumeImportModes => "volume_import_modes",

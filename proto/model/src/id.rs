@@ -247,6 +247,11 @@ impl VolumeName {
         Self::new(format!("{}.copy-{epoch}", self.stem_for_copies()))
     }
 
+    /// The name of the volume's snapshot, whose label is its epoch or a user's word. Fails if that is no valid name.
+    pub fn snapshot(&self, label: &str) -> Result<Self, InvalidId> {
+        Self::new(format!("{}.snapshot-{label}", self.stem_for_copies()))
+    }
+
     /// How the names of the volume's other directories begin. With a leading underscore, they would be pruned as anonymous.
     pub fn stem_for_copies(&self) -> String {
         if self.is_of_replica() { format!("anonymous{self}") } else { self.to_string() }

@@ -11,7 +11,7 @@ use crate::{
     event::{Action, Severity},
     id::{ControllerName, NetworkName, NodeId, ServiceId, ServiceName, Slot, StackName, TaskId, Version, VolumeName},
     service_state::{Assessment, Problem, ServiceState},
-    spec::{FileId, NetworkSpec, ServiceSpec, VolumeSpec, docker_api::Access},
+    spec::{FileId, NetworkSpec, ServiceSpec, SnapshotPolicy, VolumeSpec, docker_api::Access},
     subnet::Subnet,
     time::Timestamp,
 };
@@ -223,6 +223,31 @@ pub struct StackPlan {
     /// Secrets and configs that an apply would create, change or remove.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<FilePlan>,
+    /// The volumes that have `x-snapshots` before or after an apply, and the new ones that could have it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub snapshots: Vec<SnapshotPlan>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotPlan {
+    pub volume: VolumeName,
+    pub before: Option<SnapshotPolicy>,
+    pub after: Option<SnapshotPolicy>,
+    pub has_data: bool,
+    /// The cluster has no other node for its snapshots.
+    pub is_local: bool,
+}
+
+impl SnapshotPlan {
+    /// Describes the change of its policy, if there is one.
+    pub fn change(&self) -> Option<String> {
+        match self.after {
+            _ if self.after == self.before => None,
+            Some(policy) if self.is_local => Some(format!("{policy}; on the same node, because there is no other")),
+            Some(policy) => Some(policy.to_string()),
+            None => Some("turned off".to_owned()),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -340,6 +365,16 @@ pub enum SlotAction {
 
 impl StackPlan {
     pub fn changes_anything(&self) -> bool {
+        self.affects_services() || self.snapshots.iter().any(|plan| plan.before != plan.after)
+    }
+
+    /// The volumes that need a snapshot before the plan is applied.
+    pub fn volumes_to_snapshot(&self) -> impl Iterator<Item = (&VolumeName, SnapshotPolicy)> {
+        let at_risk = self.snapshots.iter().filter(|plan| plan.has_data && self.affects_services());
+        at_risk.filter_map(|plan| Some((&plan.volume, plan.after.or(plan.before)?)))
+    }
+
+    fn affects_services(&self) -> bool {
         !self.networks.is_empty()
             || !self.files.is_empty()
             || self
@@ -514,11 +549,14 @@ pub struct CopyView {
     pub of: VolumeName,
     pub role: CopyRole,
     pub since: Timestamp,
+    /// Why it exists, for users. Empty from controllers before 0.5.0.
+    pub reason: String,
+    pub is_snapshot: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyRole {
-    /// A move is writing it.
+    /// A move or a snapshot is writing it.
     Incoming,
     /// The volume as it was when it left the node. It is deleted once the service has been up elsewhere for a while.
     Old,
@@ -526,15 +564,37 @@ pub enum CopyRole {
     Kept,
     /// It is deleted as soon as its node responds.
     Discarded,
+    /// A snapshot that expires when there are enough newer ones.
+    Automatic,
+    /// An expired or incomplete snapshot. The next one overwrites it, so that only differences are sent.
+    Expired,
+}
+
+impl CopyView {
+    pub fn description(&self) -> String {
+        match self.role {
+            CopyRole::Expired => "space for the next snapshot".to_owned(),
+            role if !role.is_restorable() || self.reason.is_empty() => format!("{} copy", role.name()),
+            CopyRole::Kept => format!("{}, kept", self.reason),
+            _ => self.reason.clone(),
+        }
+    }
 }
 
 impl CopyRole {
+    /// Whether the copy is complete, so that its volume can return to it.
+    pub fn is_restorable(self) -> bool {
+        matches!(self, Self::Old | Self::Kept | Self::Automatic)
+    }
+
     pub fn name(self) -> &'static str {
         match self {
             Self::Incoming => "incoming",
             Self::Old => "old",
             Self::Kept => "kept",
             Self::Discarded => "discarded",
+            Self::Automatic => "automatic",
+            Self::Expired => "expired",
         }
     }
 }
@@ -563,6 +623,8 @@ pub struct NodeVolume {
     pub bytes: Option<u64>,
     /// The epoch in its marker on disk, if it has one.
     pub epoch: Option<Version>,
+    /// When its directory was last renamed or marked, by the node's clock.
+    pub marked: Option<Timestamp>,
     /// Other file systems that are mounted inside it.
     pub mount_points: Vec<String>,
     /// The labels of an anonymous volume, which only its node stores.

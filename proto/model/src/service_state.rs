@@ -50,6 +50,9 @@ pub struct Assessment {
     pub blocked_update: Option<Blocked>,
     /// The tasks that must leave their nodes.
     pub blocked_moves: Option<Blocked>,
+    /// Missed snapshots of its volumes, and data that a lost node has brought back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub data_warnings: Vec<String>,
 }
 
 /// Tasks that Roster would stop if the service's disruption budget allowed it.

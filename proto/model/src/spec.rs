@@ -31,6 +31,7 @@ pub mod rules;
 pub mod schedule;
 pub mod sent_files;
 pub mod sharing;
+mod snapshots;
 mod storage;
 mod volumes;
 
@@ -49,6 +50,7 @@ pub use self::{
     restart::{RestartCondition, RestartPolicy},
     rights::{Device, IpcMode, PidMode, Rights, Seccomp},
     schedule::{Overlap, Schedule},
+    snapshots::SnapshotPolicy,
     storage::Storage,
     volumes::{ANONYMOUS_VOLUME_WAIT, FileSystem, VolumeSpec, is_socket_name},
 };

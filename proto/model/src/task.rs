@@ -247,7 +247,7 @@ impl Task {
     pub fn data_warning(&self) -> Option<String> {
         let (DataLeftBehind { volume, node }, own) = (self.status.data_left_behind.as_deref()?, self.node.as_ref()?);
         Some(format!(
-            "runs without its earlier data, which is on {node}: `rctl volume adopt --node {node} {volume}` returns to \
+            "runs without its earlier data, which is on {node}: `rctl volume revert --node {node} {volume}` returns to \
              it, and `--node {own}` keeps the present data"
         ))
     }

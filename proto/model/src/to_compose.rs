@@ -19,7 +19,7 @@ use self::mapping::{Mapping, object};
 use crate::{
     id::{FileName, NetworkName, VolumeName},
     report::{FieldChange, VolumeView},
-    spec::{FileSystem, NetworkSpec, ServiceSpec, VolumeSpec},
+    spec::{FileSystem, NetworkSpec, ServiceSpec, SnapshotPolicy, VolumeSpec},
 };
 
 /// A service as an entry of `services`. Unset keys are omitted.
@@ -110,12 +110,17 @@ fn volume(stack: &str, name: &VolumeName, view: Option<&VolumeView>) -> Value {
     let Some(view) = view.filter(|view| view.stack.as_ref().is_some_and(|owner| owner.as_str() == stack)) else {
         return if name.is_template() { json!({"name": name}) } else { external(name.as_str()) };
     };
-    let VolumeSpec { file_system, labels, external: _ } = &view.spec;
+    let VolumeSpec { file_system, labels, external: _, snapshots } = &view.spec;
+    let policy = |SnapshotPolicy { every, keep, max_pause }| {
+        let [every, max_pause] = [every, max_pause].map(|duration| format!("{}s", duration.as_secs_f64()));
+        json!({"every": every, "keep": keep, "max_pause": max_pause})
+    };
     let options = |FileSystem { kind, options, device }: &_| json!({"type": kind, "o": options, "device": device});
     object([
         ("name", name.as_str().into()),
         ("driver_opts", file_system.as_ref().map(options).into()),
         ("labels", json!(labels)),
+        ("x-snapshots", snapshots.map(policy).into()),
     ])
 }
 

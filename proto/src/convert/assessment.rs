@@ -24,6 +24,7 @@ impl From<Assessment> for wire::Assessment {
             is_provisional: it.is_provisional,
             blocked_update: it.blocked_update.map(blocked),
             blocked_moves: it.blocked_moves.map(blocked),
+            data_warnings: it.data_warnings,
         }
     }
 }
@@ -39,6 +40,7 @@ impl TryFrom<wire::Assessment> for Assessment {
             is_provisional: it.is_provisional,
             blocked_update: optional("blocked_update", it.blocked_update)?,
             blocked_moves: optional("blocked_moves", it.blocked_moves)?,
+            data_warnings: it.data_warnings,
         })
     }
 }

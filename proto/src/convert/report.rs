@@ -198,6 +198,7 @@ impl From<StackPlan> for wire::StackPlan {
             services: plan.services.into_iter().map(Into::into).collect(),
             networks: plan.networks.into_iter().map(Into::into).collect(),
             files: plan.files.into_iter().map(Into::into).collect(),
+            snapshots: plan.snapshots.into_iter().map(Into::into).collect(),
         }
     }
 }
@@ -211,6 +212,7 @@ impl TryFrom<wire::StackPlan> for StackPlan {
             services: list("services", plan.services)?,
             networks: list("networks", plan.networks)?,
             files: list("files", plan.files)?,
+            snapshots: list("snapshots", plan.snapshots)?,
         })
     }
 }

@@ -1,17 +1,17 @@
 //! Wire conversions for volumes and the location of their data.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use roster_model::{
     assignment::VolumeIdentity,
     collect::CollectBTree,
     id::{NodeId, Version, VolumeName},
-    report::{CopyRole, CopyView, DirectoryPin, NodeVolume, VolumePin, VolumeView},
-    spec::{FileSystem, VolumeSpec},
+    report::{CopyRole, CopyView, DirectoryPin, NodeVolume, SnapshotPlan, VolumePin, VolumeView},
+    spec::{FileSystem, SnapshotPolicy, VolumeSpec},
     time::Timestamp,
 };
 
-use super::{ConvertError, name, nested};
+use super::{ConvertError, micros, name, nested};
 use crate::wire::{self, volume_copy::Role};
 
 impl From<FileSystem> for wire::FileSystem {
@@ -27,14 +27,41 @@ impl From<wire::FileSystem> for FileSystem {
 }
 
 impl From<VolumeSpec> for wire::VolumeSpec {
-    fn from(VolumeSpec { file_system, labels, external }: VolumeSpec) -> Self {
-        Self { file_system: file_system.map(Into::into), labels, external }
+    fn from(VolumeSpec { file_system, labels, external, snapshots }: VolumeSpec) -> Self {
+        Self { file_system: file_system.map(Into::into), labels, external, snapshots: snapshots.map(Into::into) }
     }
 }
 
 impl From<wire::VolumeSpec> for VolumeSpec {
-    fn from(wire::VolumeSpec { file_system, labels, external }: wire::VolumeSpec) -> Self {
-        Self { file_system: file_system.map(Into::into), labels, external }
+    fn from(wire::VolumeSpec { file_system, labels, external, snapshots }: wire::VolumeSpec) -> Self {
+        Self { file_system: file_system.map(Into::into), labels, external, snapshots: snapshots.map(Into::into) }
+    }
+}
+
+impl From<SnapshotPolicy> for wire::SnapshotPolicy {
+    fn from(SnapshotPolicy { every, keep, max_pause }: SnapshotPolicy) -> Self {
+        Self { every: micros(every), keep, max_pause: micros(max_pause) }
+    }
+}
+
+impl From<wire::SnapshotPolicy> for SnapshotPolicy {
+    fn from(wire::SnapshotPolicy { every, keep, max_pause }: wire::SnapshotPolicy) -> Self {
+        Self { every: Duration::from_micros(every), keep, max_pause: Duration::from_micros(max_pause) }
+    }
+}
+
+impl From<SnapshotPlan> for wire::SnapshotPlan {
+    fn from(SnapshotPlan { volume, before, after, has_data, is_local }: SnapshotPlan) -> Self {
+        Self { volume: volume.into(), before: before.map(Into::into), after: after.map(Into::into), has_data, is_local }
+    }
+}
+
+impl TryFrom<wire::SnapshotPlan> for SnapshotPlan {
+    type Error = ConvertError;
+    fn try_from(plan: wire::SnapshotPlan) -> Result<Self, ConvertError> {
+        let wire::SnapshotPlan { volume, before, after, has_data, is_local } = plan;
+        let (before, after) = (before.map(Into::into), after.map(Into::into));
+        Ok(Self { volume: name("volume", &volume)?, before, after, has_data, is_local })
     }
 }
 
@@ -91,8 +118,9 @@ impl TryFrom<wire::DirectoryPin> for DirectoryPin {
 }
 
 impl From<NodeVolume> for wire::NodeVolume {
-    fn from(NodeVolume { name, node, path, bytes, epoch, mount_points, labels }: NodeVolume) -> Self {
-        Self { name: name.into(), node: node.into(), path, bytes, epoch: epoch.map(Into::into), mount_points, labels }
+    fn from(NodeVolume { name, node, path, bytes, epoch, marked, mount_points, labels }: NodeVolume) -> Self {
+        let (epoch, marked) = (epoch.map(Into::into), marked.map(Into::into));
+        Self { name: name.into(), node: node.into(), path, bytes, epoch, marked, mount_points, labels }
     }
 }
 
@@ -105,6 +133,7 @@ impl TryFrom<wire::NodeVolume> for NodeVolume {
             path: volume.path,
             bytes: volume.bytes,
             epoch: volume.epoch.map(Version),
+            marked: volume.marked.map(Timestamp),
             mount_points: volume.mount_points,
             labels: volume.labels,
         })
@@ -147,14 +176,16 @@ impl TryFrom<wire::VolumeView> for VolumeView {
 }
 
 impl From<CopyView> for wire::VolumeCopy {
-    fn from(CopyView { of, role, since }: CopyView) -> Self {
+    fn from(CopyView { of, role, since, reason, is_snapshot }: CopyView) -> Self {
         let role = match role {
             CopyRole::Incoming => Role::Incoming,
             CopyRole::Old => Role::Old,
             CopyRole::Kept => Role::Kept,
             CopyRole::Discarded => Role::Discarded,
+            CopyRole::Automatic => Role::Automatic,
+            CopyRole::Expired => Role::Expired,
         };
-        Self { of: of.into(), role: role.into(), since: since.into() }
+        Self { of: of.into(), role: role.into(), since: since.into(), reason, is_snapshot }
     }
 }
 
@@ -167,7 +198,15 @@ impl TryFrom<wire::VolumeCopy> for CopyView {
             // A role of a later release must not keep the volumes from being listed.
             Role::Kept | Role::Unspecified => CopyRole::Kept,
             Role::Discarded => CopyRole::Discarded,
+            Role::Automatic => CopyRole::Automatic,
+            Role::Expired => CopyRole::Expired,
         };
-        Ok(Self { of: name("of", &copy.of)?, role, since: Timestamp(copy.since) })
+        Ok(Self {
+            of: name("of", &copy.of)?,
+            role,
+            since: Timestamp(copy.since),
+            reason: copy.reason,
+            is_snapshot: copy.is_snapshot,
+        })
     }
 }

@@ -35,6 +35,7 @@ pub mod roster;
 pub mod runtimes;
 pub mod sampling;
 pub mod service;
+pub mod snapshots;
 pub mod spread;
 pub mod subnets;
 pub mod swarms;

@@ -8,7 +8,7 @@ use roster_bench::{
     orchestrators::{self, System, Workload},
     outage, page, ports, probes, recovery,
     report::{Aim, Row, print},
-    roster, runtimes, sampling, subnets, usage_history, volume_moves, wireguard,
+    roster, runtimes, sampling, snapshots, subnets, usage_history, volume_moves, wireguard,
 };
 use roster_tests::{
     cluster::Cluster,
@@ -17,7 +17,7 @@ use roster_tests::{
     lab::cluster::programs,
 };
 
-const BENCHES: [&str; 40] = [
+const BENCHES: [&str; 41] = [
     "apply",
     "network",
     "scale",
@@ -44,6 +44,7 @@ const BENCHES: [&str; 40] = [
     "rolling",
     "spread",
     "moves",
+    "snapshots",
     "names",
     "routes",
     "repair",
@@ -165,6 +166,7 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             "encrypted" => clusters::encrypted(effort)?,
             "rolling" => clusters::rolling(effort, arguments.rarer)?,
             "spread" => clusters::spread(effort)?,
+            "snapshots" => snapshots::measure(!arguments.no_peers)?,
             "moves" => volume_moves::measure(!arguments.no_peers, arguments.rounds.map(usize::from))?,
             "names" => clusters::names(effort)?,
             "routes" => clusters::routes()?,

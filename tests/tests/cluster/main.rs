@@ -45,12 +45,12 @@ mod sent_files;
 mod slow_disk;
 mod soak;
 mod ssh_route;
-mod stand_in_images;
 mod troubleshooting;
 mod ui;
 mod updates;
 mod upkeep;
 mod volume_moves;
+mod volume_snapshots;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,7 +58,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use roster_tests::{
     drive::{Rctl, is_running, pid},
     lab::cluster::TestCluster,
-    wait,
+    stand_in_images, wait,
 };
 use serde_json::Value;
 

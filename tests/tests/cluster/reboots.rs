@@ -117,7 +117,7 @@ fn a_replica_waits_for_its_anonymous_volume_and_can_return_to_it() {
     cluster.ok(&["exec", "notes", "sh", "-c", "echo second > /data/note"]);
     cluster.start("h2");
     cluster.until_nodes("Ready", &["h1", "h2"]);
-    cluster.ok(&warning.split('`').nth(1).unwrap().split(' ').skip(1).collect::<Vec<_>>());
+    cluster.ok(&warning.split('`').nth(1).unwrap().split(' ').skip(1).chain(["--yes"]).collect::<Vec<_>>());
     until_note_is_served_from(&cluster, "h2");
     let listed = until_prints(&cluster, &["volume", "ls"], "-abandoned-");
     cluster.ok(&["volume", "prune", "--force"]);

@@ -112,6 +112,15 @@ services:
     until("roster_service_restarts_total%7Bstack=%22a%22%7D", "replica", &["1"]);
     cluster.ok(&["rm", "a"]);
     until(firing, "alertname", &[]);
+    cluster.apply(
+        "name: b
+services: {db: {image: roster-hello, init: true, volumes: ['data:/data']}}
+volumes: {data: {x-snapshots: {every: 1s, max_pause: 1ms}}}
+",
+    );
+    until(firing, "alertname", &["SnapshotsMissed"]);
+    cluster.ok(&["rm", "--volumes", "b"]);
+    until(firing, "alertname", &[]);
     cluster.signal("h3", Daemon::Agent, Signal::SIGKILL);
     // The collector on that node no longer counts as ready.
     until(firing, "alertname", &["NodeDown", "ServiceBelowCount"]);

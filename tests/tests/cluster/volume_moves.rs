@@ -1,6 +1,6 @@
 //! Volumes that move to other nodes while they are written to.
 
-mod faults;
+pub(crate) mod faults;
 mod postgres;
 mod recovery;
 mod replicas;
@@ -25,7 +25,7 @@ use serde_json::Value;
 use self::writer::{VOLUME, Writer};
 use crate::{id, node};
 
-fn volumes(cluster: &TestCluster) -> Vec<Value> {
+pub(crate) fn volumes(cluster: &TestCluster) -> Vec<Value> {
     cluster.json(&["volume", "ls", "-o", "json"])
 }
 
@@ -37,13 +37,13 @@ pub(crate) fn owner(cluster: &TestCluster, name: &str) -> String {
 }
 
 /// The role and the node of each copy.
-fn copies(cluster: &TestCluster) -> Vec<String> {
+pub(crate) fn copies(cluster: &TestCluster) -> Vec<String> {
     let describe =
         |volume: &Value| Some(format!("{} on {}", volume["copy_role"].as_str()?, volume["nodes"][0].as_str()?));
     volumes(cluster).iter().filter_map(describe).collect()
 }
 
-fn directory(cluster: &TestCluster, host: &str) -> PathBuf {
+pub(crate) fn directory(cluster: &TestCluster, host: &str) -> PathBuf {
     cluster.host(host).agent_data().join("volumes")
 }
 
@@ -52,7 +52,7 @@ pub(crate) fn data(cluster: &TestCluster, host: &str) -> PathBuf {
 }
 
 /// The directories of volumes and copies on all hosts' disks, as `HOST/NAME`.
-fn on_disk(cluster: &TestCluster) -> BTreeSet<String> {
+pub(crate) fn on_disk(cluster: &TestCluster) -> BTreeSet<String> {
     let of = |host: &lab::Host| {
         let entries = fs::read_dir(directory(cluster, &host.name)).into_iter().flatten().flatten();
         entries.map(|entry| format!("{}/{}", host.name, entry.file_name().to_string_lossy())).collect::<Vec<_>>()
@@ -70,7 +70,7 @@ fn until_only_on(cluster: &TestCluster, host: &str) {
 }
 
 #[track_caller]
-fn assert_refused(cluster: &TestCluster, arguments: &[&str], text: &str) {
+pub(crate) fn assert_refused(cluster: &TestCluster, arguments: &[&str], text: &str) {
     let output = cluster.rctl(arguments);
     assert!(output.code != 0 && output.stderr.contains(text), "{output:?}");
 }

@@ -1,5 +1,5 @@
-//! Volume moves, imports and sent files with power cuts. Hosts of the namespace lab share a file system and a page
-//! cache, so only machines show a missing sync or a file that was never sent.
+//! Volume moves, snapshots, imports and sent files with power cuts. Hosts of the namespace lab share a file system and
+//! a page cache, so only machines show a missing sync or a file that was never sent.
 
 use std::fs;
 
@@ -105,5 +105,26 @@ fn volumes_and_sent_files_survive_power_cuts() {
             inside(cluster, "h2", &format!("cd {}; cat fresh small/* | sha256sum", imported.display())),
             expected
         );
+    });
+}
+
+#[test]
+fn a_snapshot_survives_the_power_cut_of_both_hosts() {
+    with_machines(|cluster| {
+        start_on_h2(cluster);
+        cluster.ok(&["node", "drain", "h1"]);
+        let expected = rewrite(cluster);
+        // Without the freeze, a last pass would fail on this file.
+        cluster.ok(&["exec", "--detach", "db", "sh", "-c", "while :; do echo row >> /data/busy; done"]);
+        cluster.ok(&["volume", "snapshot", VOLUME]);
+        cluster.kill("h3");
+        shell(cluster, "echo thawed > /data/fresh");
+        cluster.kill("h2");
+        cluster.until_nodes("Down", &["h2", "h3"]);
+        cluster.start("h3");
+        cluster.until_nodes("Ready", &["h1", "h3"]);
+        cluster.ok(&["node", "fence", "h2"]);
+        cluster.ok(&["volume", "revert", VOLUME, "--yes"]);
+        assert_complete_on(cluster, "h3", &expected);
     });
 }

@@ -16,7 +16,7 @@ use roster_tests::{
     leftovers, wait,
 };
 
-use crate::walkthrough::{self, Shell};
+use crate::walkthrough::{self, Shell, Step};
 
 /// The lab that the tutorial starts. It is removed on drop if the test fails before the tutorial does that.
 struct TutorialLab(Place);
@@ -28,14 +28,16 @@ impl TutorialLab {
         command
     }
 
-    fn until_all_replicas_respond(&self) {
-        let mut replicas = BTreeSet::new();
+    /// Returns the number of requests that this took.
+    fn until_all_replicas_respond(&self) -> usize {
+        let (mut replicas, mut visits) = (BTreeSet::new(), 0);
         wait::until("a response from each of the three replicas", || {
             let mut curl = self.command(repository().join("deploy/lab"));
             let response = run(curl.args(["shell", "-", "curl", "-fsS", "http://10.77.0.1:8080/"])).unwrap();
             replicas.insert(split_response(&response).1.to_owned());
-            if replicas.len() == 3 { Ok(()) } else { Err(replicas.clone()) }
-        });
+            visits += 1;
+            if replicas.len() == 3 { Ok(visits) } else { Err(replicas.clone()) }
+        })
     }
 }
 
@@ -91,7 +93,7 @@ fn the_application_counts_every_visit_and_scales() {
     let page = read("docs/tutorial.md");
     for step in walkthrough::steps(&page) {
         // Only status commands are repeated, so that a failed request or apply fails the test.
-        let output = if ["rctl node ls", "rctl ps"].contains(&step.command.as_str()) {
+        let output = if ["rctl node ls", "rctl ps", "rctl why db"].contains(&step.command.as_str()) {
             shell.repeat_until_shown(&step)
         } else {
             shell.run(&step).unwrap_or_else(|error| panic!("{error}"))
@@ -100,8 +102,10 @@ fn the_application_counts_every_visit_and_scales() {
         if step.command.starts_with("curl ") {
             assert_eq!(split_response(&output).0, split_response(step.shown[0]).0);
         } else if step.command == "rctl ps" {
-            // The tutorial lists the replicas while a host is off, after its last request.
-            lab.until_all_replicas_respond();
+            // The tutorial lists the replicas while a host is off.
+            let visits = lab.until_all_replicas_respond();
+            let undo = Step { command: format!("rctl exec db redis-cli decrby visits {visits}"), shown: Vec::new() };
+            shell.run(&undo).unwrap();
         }
     }
 

@@ -27,6 +27,7 @@ mod preflight;
 mod removal;
 mod secret_variables;
 mod sent_files;
+pub(super) mod snapshot_pause;
 mod throttle;
 
 use std::{
@@ -135,6 +136,7 @@ pub struct Containers {
     pub(super) logs: Arc<LogIndex>,
     /// Per-task locks, held while a container is created or removed.
     busy: Mutex<HashMap<TaskId, Arc<tokio::sync::Mutex<()>>>>,
+    pause_locks: snapshot_pause::PauseLocks,
     /// Kept containers that have an active `rctl debug` session.
     inspected: watch::Sender<BTreeSet<TaskId>>,
     /// Notified when a container with a socket for the Docker API has started.
@@ -194,11 +196,15 @@ impl Containers {
             starts,
             logs: Arc::new(logs),
             busy: Mutex::default(),
+            pause_locks: snapshot_pause::PauseLocks::default(),
             inspected: watch::Sender::default(),
             new_api_socket: Notify::new(),
         };
         let readied = containers.recover_kept().and_then(|()| containers.evict_kept());
         readied.map_err(|error| OpenError::new("prepare the kept containers".to_owned(), error))?;
+        if let Err(error) = containers.end_squeeze(snapshot_pause::FREEZE_ID) {
+            tracing::warn!("cannot thaw a container after an interrupted snapshot; its shim will: {error}");
+        }
         Ok(containers)
     }
 
@@ -255,8 +261,10 @@ impl Containers {
         let observed = |task: TaskId| {
             let phase = self.phase(&task)?;
             let is_running = matches!(phase, Phase::Running(_));
-            // Check in this order, because a fault is recorded before it freezes the container.
-            let frozen = is_running && self.is_frozen(&task) && !self.is_frozen_by_fault(&task);
+            // The shim records its freeze before it begins, and removes the record after the thaw. Either can happen
+            // between these checks.
+            let frozen =
+                is_running && self.is_frozen(&task) && !self.is_frozen_by_fault(&task) && self.is_frozen(&task);
             let oom_kills = if is_running { self.cgroup(&task)?.out_of_memory().kills } else { 0 };
             Ok(Observed { task, phase, frozen, oom_kills })
         };

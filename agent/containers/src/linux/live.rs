@@ -281,7 +281,7 @@ impl Recipient {
             Recipient::Container(containers, task) => {
                 // The signal would stay pending until the container is thawed, and then kill it unexpectedly.
                 if i32::from(signal) != libc::SIGKILL {
-                    containers.refuse_frozen(task)?;
+                    containers.refuse_frozen(task).await?;
                 }
                 let (containers, task) = (containers.clone(), task.clone());
                 _ = blocking(move || containers.signal(&task, signal.into())).await;

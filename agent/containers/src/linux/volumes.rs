@@ -6,6 +6,7 @@
 //! DATA/volumes/NAME/initial  see [`written`]
 //! DATA/volumes/NAME/image    see [`renewal`]
 //! DATA/volumes/NAME/labels   see [`labels`]
+//! DATA/volumes/NAME/snapshot see [`snapshots`]
 //! DATA/volumes/NAME/...      staging for the image's files and for archives: see [`fill`] and [`import`]
 //! RUN/volumes/N              temporary mounts, while a container is created or a volume's files are read
 //! ```
@@ -28,6 +29,7 @@ mod moves;
 mod project_files;
 mod renewal;
 mod replace;
+mod snapshots;
 mod sources;
 #[cfg(test)]
 mod tests;
@@ -61,7 +63,7 @@ use roster_model::{
 };
 use roster_util::task::blocking;
 
-use self::import::Imports;
+use self::{import::Imports, locks::Locks};
 use super::disk::{self, private_dir};
 use crate::RuntimeError;
 
@@ -128,6 +130,8 @@ pub(super) struct Volumes {
     imports: Arc<Imports>,
     /// Held while a mark is compared or written.
     marking: Mutex<()>,
+    /// In use during an export, so that a snapshot that expires meanwhile is neither overwritten nor deleted.
+    exporting: Locks,
 }
 
 /// A volume as the controller specifies it.
@@ -179,7 +183,16 @@ impl Volumes {
         }
         let (dir, sources) = (data_dir.join("volumes"), data_dir.join("sources"));
         let imports = Imports::open(dir.clone(), &node)?;
-        Ok(Self { dir, sources, places, node, next: AtomicU64::new(0), imports, marking: Mutex::default() })
+        Ok(Self {
+            dir,
+            sources,
+            places,
+            node,
+            next: AtomicU64::new(0),
+            imports,
+            marking: Mutex::default(),
+            exporting: Locks::default(),
+        })
     }
 
     /// Prepares the task's volumes and bind mount sources on this node. `layers` are the image's, topmost first.
@@ -273,6 +286,7 @@ impl Volumes {
         wanted: &Wanted,
         to: impl Write + Send + 'static,
     ) -> Result<(), VolumeError> {
+        let _exporting = self.exporting.of(&wanted.name);
         let volume = self.mount(wanted).await?;
         blocking(move || Ok(archive::write(&volume.path, to)?)).await
     }

@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use nix::{
-    fcntl::{OFlag, readlinkat},
+    fcntl::readlinkat,
     sys::stat::{FileStat, SFlag},
 };
 
@@ -59,10 +59,16 @@ impl<'a> Scan<'a> {
         Self { connection, index, hasher, pass, listing: Listing::default(), report: PassReport::default() }
     }
 
-    pub(super) fn run(mut self, roots: &[PathBuf], min_age: Duration) -> Result<PassReport> {
+    pub(super) fn run(
+        mut self,
+        roots: &[PathBuf],
+        min_age: Duration,
+        after_reading: impl FnOnce() -> Result<()>,
+    ) -> Result<PassReport> {
         for (number, path) in (0..).zip(roots) {
             self.root(number, &Node::root(path)?, min_age)?;
         }
+        after_reading()?;
         self.connection.end(End { is_final: self.pass != Pass::Live, digest: self.listing.digest() })?;
         self.index.end_pass();
         Ok(self.report)
@@ -116,7 +122,7 @@ impl<'a> Scan<'a> {
         if trusts_stamps && self.index.keep_if_unchanged(&key, Stamp::new(&self.hasher, &stat)) {
             self.connection.send(Request::Unchanged(encode_path(name)), &parent.path)?;
         } else {
-            let Some(node) = open(parent, name, &stat)? else { return self.changed(parent.path.join(name)) };
+            let Some(node) = parent.open_entry(name, &stat)? else { return self.changed(parent.path.join(name)) };
             stat = self.send(root.settler.as_ref(), key, name, &node)?;
         }
         self.listing.add(&key, &stat);
@@ -184,15 +190,5 @@ impl<'a> Scan<'a> {
     /// Handles an entry that changed or vanished during the pass. After a live pass, the next one copies the change.
     fn changed(&self, path: PathBuf) -> Result<()> {
         if self.pass == Pass::Live { Ok(()) } else { Err(SyncError::Changed { path }) }
-    }
-}
-
-/// `None` if the entry has vanished or changed its type since it had the status `listed`.
-fn open(directory: &Node, name: &Path, listed: &FileStat) -> Result<Option<Node>> {
-    let Some(node) = directory.find(name)? else { return Ok(None) };
-    match file_type(node.stat()?.st_mode) {
-        found if found != file_type(listed.st_mode) => Ok(None),
-        SFlag::S_IFREG => node.reopen(OFlag::O_RDONLY).map(Some),
-        _ => Ok(Some(node)),
     }
 }

@@ -132,13 +132,24 @@ impl ClusterState {
         let recorded = |name| self.anonymous_volume(name)?.record.nodes.get(node).copied();
         let added = listed.iter().filter(|(name, is_written)| recorded(name) < Some(**is_written));
         let all = self.services.values().flat_map(|service| &service.anonymous_volumes);
-        let gone = all.filter(|(name, record)| record.nodes.contains_key(node) && !listed.contains_key(name));
+        let gone = all.filter(|(name, record)| {
+            record.nodes.contains_key(node) && !listed.contains_key(name) && !self.requires_anonymous_data(name, node)
+        });
         let changes =
             added.map(|(name, is_written)| (name, Some(*is_written))).chain(gone.map(|(name, _)| (name, None)));
         changes
             .filter(|(name, _)| self.replica_with_volume(name).is_some())
             .map(|(name, found)| (node.clone(), name.clone(), found))
             .collect()
+    }
+
+    /// Whether the replica waits if the node lacks this anonymous volume, as it does for a named one.
+    pub fn requires_anonymous_data(&self, name: &VolumeName, node: &NodeId) -> bool {
+        let Some(volume) = self.anonymous_volume(name) else { return false };
+        volume.node == Some(node)
+            && volume.record.nodes.get(node) == Some(&true)
+            && volume.has_data_on(node)
+            && self.node_knows(node, Feature::Snapshots)
     }
 
     /// Whether the name is an anonymous volume's, and its record lacks that it was written to on the node.

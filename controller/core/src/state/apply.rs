@@ -31,6 +31,7 @@ mod rollback;
 mod rollout;
 mod runs;
 mod security;
+mod snapshots;
 mod stack;
 mod stop;
 mod upgrade;
@@ -151,6 +152,8 @@ impl ClusterState {
             | Command::KeepIncidents { .. }
             | Command::DiscardCopies { .. }
             | Command::NoteCopies { .. }
+            | Command::RecordCopies { .. }
+            | Command::AdvanceSnapshot { .. }
             | Command::NotePreparation { .. }
             | Command::UseFilesKey { .. } => {}
             // Users' plans stay valid: these change how many tasks run, not specs or nodes.
@@ -340,7 +343,12 @@ impl<'a> Edit<'a> {
                 Ok(())
             }
             Command::BeginMove { volumes, to, options } => self.begin_move(volumes, to, *options),
-            Command::BeginRevert { copies, options } => self.begin_revert(copies, *options),
+            Command::BeginRevert { copies, options, to } => self.begin_revert(copies, to.as_ref(), *options),
+            Command::AdvanceSnapshot { step } => self.advance_snapshot(step),
+            Command::RecordCopies { copies } => {
+                self.record_copies(copies);
+                Ok(())
+            }
             Command::AdvanceMove { id, step } => self.advance_move(*id, step),
             Command::DiscardCopies { copies, expired } => self.discard_copies(copies, *expired),
             Command::NoteCopies { renamed, gone } => {

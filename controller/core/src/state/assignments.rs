@@ -43,6 +43,9 @@ impl ClusterState {
                         volume.name.clone(),
                         VolumeIdentity { epoch, filled: false, abandoned_before: Some(epoch) },
                     );
+                } else if self.requires_anonymous_data(volume.name, node) {
+                    let identity = VolumeIdentity { epoch: volume.record.epoch, filled: true, abandoned_before: None };
+                    assignment.identities.insert(volume.name.clone(), identity);
                 }
             }
             if let Some(hostname) = self.unambiguous_hostname(assignment) {

@@ -27,7 +27,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::refusal::Refusal;
 use super::{
-    AuthorityRecord, Directory, Grant, Holder, MoveOptions, MoveStep, OneOff, Record, Secret, TokenRole, UserRole,
+    AuthorityRecord, Directory, Grant, Holder, MoveOptions, MoveStep, OneOff, Record, Secret, SnapshotStep, TokenRole,
+    UserRole, VolumeCopy,
     preparation::{Preparation, PreparationFailure},
     settings::Settings,
 };
@@ -263,6 +264,9 @@ pub enum Command {
     BeginRevert {
         copies: BTreeSet<VolumeName>,
         options: MoveOptions,
+        /// The volumes' node afterwards. `None` beside older controllers: that of the copies, which must be another one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        to: Option<NodeId>,
     },
     AdvanceMove {
         id: Version,
@@ -278,6 +282,13 @@ pub enum Command {
     NoteCopies {
         renamed: BTreeSet<VolumeName>,
         gone: BTreeSet<VolumeName>,
+    },
+    /// Records copies that were found on a node. Names that are in use are skipped.
+    RecordCopies {
+        copies: Vec<VolumeCopy>,
+    },
+    AdvanceSnapshot {
+        step: SnapshotStep,
     },
 
     /// Records a fault before it is sent to its node. Ignored if it already exists, or drains an inactive node.

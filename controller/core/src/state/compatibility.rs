@@ -10,13 +10,13 @@ use roster_model::{
 };
 
 use super::{
-    ClusterState, Rollout, Service,
+    ClusterState, CopyReason, Rollout, Service,
     settings::{is_default_pool, is_default_renewal},
 };
 use crate::protocol::{
     ANONYMOUS_VOLUMES, COLD_START, DATA, FALLBACK, FEATURES, IMAGE_ARCHITECTURES, JOURNALD, LATE_RENEWAL, LINKS,
     MISSED_TAGS, MOVES, PAST_RUNS, PLAIN, PROBES, PROJECT_FILES, REPLACED_CERTIFICATES, RESOURCE_CONDITIONS,
-    SAFE_UPDATES, STABLE_ADDRESSES, SUBNET_POOL, WRITTEN_VOLUMES, needed_for,
+    SAFE_UPDATES, SNAPSHOTS, STABLE_ADDRESSES, SUBNET_POOL, WRITTEN_VOLUMES, needed_for,
 };
 
 impl ClusterState {
@@ -90,7 +90,13 @@ impl ClusterState {
                 .values()
                 .any(|service| service.rollout.failure.is_some() || !service.successors.is_empty())
             || self.nodes.values().any(|node| node.shutdown.is_some());
+        let templates = self.services.values().flat_map(|service| service.volume_templates.values());
+        let needs_snapshots =
+            self.volumes.values().map(|volume| &volume.spec).chain(templates).any(|spec| spec.snapshots.is_some())
+                || self.volume_copies.values().any(|copy| copy.reason != CopyReason::Move)
+                || self.volume_moves.values().any(|moved| moved.reason != CopyReason::Move);
         let needed = [
+            (needs_snapshots, SNAPSHOTS),
             (needs_fallback, FALLBACK),
             (needs_replaced_certificates, REPLACED_CERTIFICATES),
             (self.services.values().any(|service| !service.spec.project_sources.is_empty()), PROJECT_FILES),

@@ -1,4 +1,4 @@
-//! Moves of volumes to other nodes, and the copies that they create and leave behind.
+//! Moves of volumes to other nodes, and reverts, which are moves whose data comes from a copy.
 //!
 //! A volume has one owner at any time, and only the owner's directory has the volume's name. Every other directory is
 //! a copy, which is never mounted. [`MoveStep::Switch`] changes the owner; the nodes rename their directories later.
@@ -12,14 +12,12 @@ use std::{
 use roster_model::{
     cause::Cause,
     id::{NodeId, ServiceId, Slot, Version, VolumeName},
-    report::CopyRole,
     spec::TaskSpec,
     task::Task,
-    time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, Service, command::Refusal};
+use super::{ClusterState, CopyReason, Service, command::Refusal};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeMove {
@@ -30,7 +28,7 @@ pub struct VolumeMove {
     pub to: NodeId,
     /// The volumes' epoch on the new node.
     pub epoch: Version,
-    /// It returns to copies that already exist, and transfers nothing.
+    /// It returns to earlier data. `from` and `to` may then be the same node.
     pub is_revert: bool,
     pub options: MoveOptions,
     pub phase: MovePhase,
@@ -41,6 +39,9 @@ pub struct VolumeMove {
     /// It ignores the disruption budgets.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_forced: bool,
+    /// Why the present data becomes a copy.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub reason: CopyReason,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +52,9 @@ pub struct MovedVolume {
     /// The copy that the volume's present data becomes, and the epoch of its mark.
     pub old: VolumeName,
     pub old_epoch: Version,
+    /// For a revert that leaves its copy as it is: that copy, from which `incoming` is filled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<VolumeName>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,23 +107,6 @@ pub enum MoveStep {
     },
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VolumeCopy {
-    pub name: VolumeName,
-    pub of: VolumeName,
-    pub node: NodeId,
-    /// The epoch of its mark.
-    pub epoch: Version,
-    pub role: CopyRole,
-    pub since: Timestamp,
-    /// The move that created it. Copies of the same move are from the same moment.
-    pub moved_by: Version,
-    /// How long the volume's services must be up before an old copy is deleted.
-    pub keep: Duration,
-    /// False while its directory may still have the volume's name.
-    pub is_renamed: bool,
-}
-
 impl VolumeMove {
     pub fn is_active(&self) -> bool {
         matches!(self.phase, MovePhase::Copying | MovePhase::Stopping | MovePhase::Switching)
@@ -129,13 +116,6 @@ impl VolumeMove {
     pub fn title(&self) -> String {
         let names: Vec<&str> = self.volumes.keys().map(VolumeName::as_str).collect();
         format!("volume{} {}", if names.len() == 1 { "" } else { "s" }, names.join(", "))
-    }
-}
-
-impl VolumeCopy {
-    /// Whether it is complete, so that the volume can return to it.
-    pub fn is_restorable(&self) -> bool {
-        matches!(self.role, CopyRole::Old | CopyRole::Kept)
     }
 }
 
@@ -165,10 +145,6 @@ impl ClusterState {
     /// The volume's move in progress.
     pub fn move_of(&self, volume: &VolumeName) -> Option<&Arc<VolumeMove>> {
         self.volume_moves.values().find(|it| it.is_active() && it.volumes.contains_key(volume))
-    }
-
-    pub fn copies_of<'a>(&'a self, volume: &'a VolumeName) -> impl Iterator<Item = &'a Arc<VolumeCopy>> {
-        self.volume_copies.values().filter(move |copy| copy.of == *volume)
     }
 
     /// The live tasks on the move's old node that mount one of its volumes.

@@ -15,7 +15,7 @@ use roster_model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, Service};
+use super::{ClusterState, MissedSnapshots, Service};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
@@ -38,6 +38,8 @@ pub struct Volume {
     /// Stacks that prevent its removal with its own stack: they declare it external, or no longer declare it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub kept_for: BTreeSet<StackName>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missed_snapshots: Option<MissedSnapshots>,
 }
 
 /// Data that was abandoned while its node could not remove it, with the first epoch that is not affected. An entry

@@ -26,18 +26,20 @@ fn an_older_state_deletes_none_of_its_copies() {
     let copies = [
         ("discarded", CopyRole::Discarded, 10),
         ("incoming", CopyRole::Incoming, 10),
+        ("expired", CopyRole::Expired, 10),
+        ("snapshot", CopyRole::Automatic, 10),
         ("later", CopyRole::Old, 30),
         ("old", CopyRole::Old, 10),
     ];
     for (name, role, moved_by) in copies {
         let [name, of] = [name, "data"].map(|name| VolumeName::new(name).unwrap());
-        let (node, epoch, moved_by, keep) = (node_id("b"), Version(1), Version(moved_by), Duration::ZERO);
-        let copy = VolumeCopy { name, of, node, epoch, role, since: AT, moved_by, keep, is_renamed: true };
+        let copy =
+            VolumeCopy { role, moved_by: Version(moved_by), ..VolumeCopy::new(name, of, node_id("b"), Version(1), AT) };
         state.volume_copies.insert(copy.name.clone(), Arc::new(copy));
     }
     detect(&mut state);
     let left: Vec<_> = state.volume_copies.values().map(|copy| (copy.name.as_str(), copy.role)).collect();
-    assert_eq!(left, [("later", CopyRole::Old), ("old", CopyRole::Kept)]);
+    assert_eq!(left, [("later", CopyRole::Old), ("old", CopyRole::Kept), ("snapshot", CopyRole::Kept)]);
 }
 
 #[test]

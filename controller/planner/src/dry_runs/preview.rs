@@ -3,6 +3,7 @@
 //! Placements are those the planner would choose if every task came up at once; a real apply may differ.
 
 mod data;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 mod unmounted;
@@ -70,6 +71,7 @@ pub fn dry_run(
     let plan = StackPlan {
         networks: spec_diff::networks(state, &asked, &stack.name),
         files: spec_diff::files(state, &asked, &stack.name),
+        snapshots: snapshots::plans(state, &after, stack),
         stack: stack.name.clone(),
         base: state.plan_base,
         services: ids.into_iter().map(|id| comparison.of_service(id)).collect(),

@@ -51,7 +51,24 @@ struct Member<'a> {
 }
 
 impl<'a> VolumeGroup<'a> {
+    /// Fails if the group cannot leave its node.
     pub fn of(state: &'a ClusterState, name: &VolumeName) -> Result<Self, Refusal> {
+        let group = Self::find(state, name)?;
+        group.volumes.iter().try_for_each(|name| state.owner_of(name).map(drop))?;
+        match group.members.iter().find_map(|member| group.obstacle(member)) {
+            Some(why) => Err(group.refusal(why)),
+            None => Ok(group),
+        }
+    }
+
+    /// The group for a snapshot, or for a revert on its own node: without the volumes that cannot be copied.
+    pub fn in_place(state: &'a ClusterState, name: &VolumeName) -> Result<Self, Refusal> {
+        let mut group = Self::find(state, name)?;
+        group.volumes.retain(|name| state.owner_of(name).is_ok());
+        Ok(group)
+    }
+
+    fn find(state: &'a ClusterState, name: &VolumeName) -> Result<Self, Refusal> {
         let (node, _) = state.owner_of(name)?;
         let mut rest: Vec<Member<'a>> = state.services.values().flat_map(|it| Member::all(state, it)).collect();
         let mut group = Self { state, name: name.clone(), node, volumes: [name.clone()].into(), members: Vec::new() };
@@ -68,11 +85,7 @@ impl<'a> VolumeGroup<'a> {
             group.members.extend(joining);
             rest = others;
         }
-        group.volumes.iter().try_for_each(|name| state.owner_of(name).map(drop))?;
-        match group.members.iter().find_map(|member| group.obstacle(member)) {
-            Some(why) => Err(group.refusal(why)),
-            None => Ok(group),
-        }
+        Ok(group)
     }
 
     fn ties(&self, other: &Member<'_>) -> bool {
@@ -134,7 +147,7 @@ impl<'a> VolumeGroup<'a> {
                     .find(|volume| volume.has_data_on(node))
             {
                 unable.push(format!(
-                    "{node} has earlier data of it; choose one with `rctl volume adopt --node NODE {}`",
+                    "{node} has earlier data of it; choose one with `rctl volume revert --node NODE {}`",
                     volume.name
                 ));
                 continue;

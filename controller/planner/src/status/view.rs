@@ -57,6 +57,7 @@ impl ServiceViews {
                     wait.map(|wait| Blocked { tasks: blocked, waits_for: wait.to_string() });
             }
         }
+        view.assessment.data_warnings = super::data_warnings::data_warnings(&draft.state, service);
         Some(view)
     }
 }

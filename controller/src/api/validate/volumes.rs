@@ -34,9 +34,16 @@ impl Problems {
 
     pub(in crate::api) fn volume(&mut self, at: &str, name: &VolumeName, volume: &VolumeSpec) {
         self.require(!name.is_of_replica(), at, || "a volume's name begins with a letter or digit".to_owned());
-        self.require(!name.is_template() || volume.allows_template(), at, || {
+        self.require(!name.is_template() || volume.is_own_directory(), at, || {
             "a volume for each replica cannot be external or have driver options".to_owned()
         });
+        if let Some(policy) = volume.snapshots {
+            let at = format!("{at}.x-snapshots");
+            self.check(&at, policy.check().map_err(str::to_owned));
+            self.require(volume.is_own_directory(), &at, || {
+                "the volume cannot be external or have driver options".to_owned()
+            });
+        }
         self.pairs(&format!("{at}.labels"), &volume.labels);
         if let Some(FileSystem { kind, options, device }) = &volume.file_system {
             for text in [kind, options, device] {
@@ -51,6 +58,8 @@ pub(in crate::api) fn validated(name: &VolumeName, volume: &VolumeSpec) -> Resul
     let mut problems = Problems::default();
     problems.volume("volume", name, volume);
     problems.require(!name.is_template(), "volume", || "a placeholder is allowed only in a Compose file".to_owned());
+    problems
+        .require(volume.snapshots.is_none(), "volume", || "`x-snapshots` is allowed only in a Compose file".to_owned());
     if problems.0.is_empty() { Ok(()) } else { Err(problems.0.join("; ")) }
 }
 

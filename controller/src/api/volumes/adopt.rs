@@ -34,7 +34,7 @@ pub(super) async fn command(
     all_know(state, ADOPTION, "cannot adopt volumes")?;
     let name = VolumeName::new(request.name).map_err(invalid_id)?;
     let node = resolve_node(state, &request.node)?;
-    let cannot = |why| Status::failed_precondition(format!("cannot adopt volume {name} on {node}: {why}"));
+    let cannot = |why| Status::failed_precondition(format!("cannot use the data of volume {name} on {node}: {why}"));
     if let Some(volume) = state.anonymous_volume(&name) {
         return checked_anonymous(state, volume, &node).map_err(cannot);
     }
@@ -146,6 +146,7 @@ mod tests {
             path: String::new(),
             bytes: None,
             epoch,
+            marked: None,
             mount_points: Vec::new(),
             labels: BTreeMap::new(),
         });

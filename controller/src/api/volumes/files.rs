@@ -14,7 +14,6 @@ use roster_controller_core::state::{
 use roster_model::{
     collect::CollectBTree,
     id::{NodeId, VolumeName},
-    node::Availability,
     spec::VolumeSpec,
 };
 use roster_proto::wire::{
@@ -24,7 +23,11 @@ use roster_proto::wire::{
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Status, Streaming};
 
-use super::{import_order, on_nodes};
+use super::{
+    import_order,
+    import_target::{self, Target},
+    on_nodes,
+};
 use crate::{
     api::{
         filter::resolve_node,
@@ -36,6 +39,7 @@ use crate::{
         broker::{Broker, Part},
         not_cancelled,
     },
+    leader::found_copies,
     status::{invalid_id, refused},
     survey::{self, place, request},
 };
@@ -53,6 +57,20 @@ pub(super) async fn source(
     node: Option<&str>,
 ) -> Result<NodeId, Status> {
     let node = node.map(|node| resolve_node(state, node)).transpose()?;
+    if let Some(copy) = state.volume_copies.get(name).filter(|copy| node.as_ref().is_none_or(|node| *node == copy.node))
+    {
+        if copy.reason.is_snapshot() && !copy.is_restorable() {
+            return Err(Status::failed_precondition(format!(
+                "{name} is incomplete or has expired: `rctl volume ls` lists the other snapshots"
+            )));
+        }
+        if !state.node_is_ready(&copy.node) {
+            return Err(Status::failed_precondition(format!(
+                "{name} is on node {}, which is unreachable: start that host",
+                copy.node
+            )));
+        }
+    }
     let found: Vec<NodeId> = match state.volumes.get(name) {
         Some(volume) if !volume.spec.is_local() => survey::ready(state),
         Some(volume) if node.as_ref().map_or(!volume.nodes.is_empty(), |node| volume.nodes.contains_key(node)) => {
@@ -111,8 +129,8 @@ pub(super) async fn import(
     };
     let name = VolumeName::new(header.name).map_err(invalid_id)?;
     let lock = import_lock(&name).lock_owned().await;
+    let node = target(cluster, broker, &name, header.node.as_deref(), mode).await?;
     let state = cluster.read();
-    let node = target(&state, broker, &name, header.node.as_deref()).await?;
     let mode = if mode == Mode::Add && header.force { Mode::Force } else { mode };
     // Refuse before anything is recorded.
     import_order::for_agent(&state, &name, &node, mode)?;
@@ -142,6 +160,11 @@ pub(super) async fn import(
         Err(_) => drop(succeeded),
     }
     _ = cleanup.await;
+    if let Ok(Some(old_content)) = &imported
+        && let Err(error) = found_copies::search(cluster, broker, &node, Some(old_content)).await
+    {
+        tracing::warn!(volume = %name, %error, "cannot record the replaced data; it is listed as unknown");
+    }
     imported.map(|old_content| wire::ImportVolumeResponse { node: node.to_string(), old_content })
 }
 
@@ -258,28 +281,23 @@ async fn record_and_send(
 
 /// The node to import the volume to.
 async fn target(
-    state: &ClusterState,
+    cluster: &Cluster,
     broker: &Arc<Broker>,
     name: &VolumeName,
     node: Option<&str>,
+    mode: Mode,
 ) -> Result<NodeId, Status> {
-    let holders = state.volumes.get(name).map(|volume| volume.all_nodes()).unwrap_or_default();
-    let wanted = node.map(|node| resolve_node(state, node)).transpose()?;
-    if let (Some(wanted), Some(holder)) = (wanted.filter(|wanted| !holders.contains(wanted)), holders.first()) {
-        return Err(Status::failed_precondition(format!(
-            "volume {name} is on node {holder}: `rctl volume move {name} --to {wanted}` moves it"
-        )));
+    let state = cluster.read();
+    let wanted = node.map(|node| resolve_node(&state, node)).transpose()?;
+    match import_target::choose(&state, name, wanted, mode)? {
+        Target::Holder => source(&state, broker, name, node).await,
+        Target::New(node) => Ok(node),
+        Target::InsteadOfLost(node) => {
+            let mark = Some(state.unused_epoch(name).max(state.version));
+            cluster
+                .change(Command::AdoptVolume { volume: name.clone(), node: node.clone(), mark, base: state.version })
+                .await?;
+            Ok(node)
+        }
     }
-    if !holders.is_empty() || name.is_of_replica() {
-        return source(state, broker, name, node).await;
-    }
-    if let Some(node) = node {
-        return Ok(resolve_node(state, node)?);
-    }
-    let takes = state
-        .nodes
-        .values()
-        .find(|node| state.node_is_ready(&node.id) && node.current_availability() == Availability::Active);
-    let none = || Status::unavailable("no node is Ready: start an agent; `rctl node ls` lists the nodes");
-    takes.map(|node| node.id.clone()).ok_or_else(none)
 }

@@ -5,19 +5,20 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use roster_controller_core::{
     protocol::MOVES,
     state::{
-        ClusterState, MoveOptions, MovePhase, MoveStep, VolumeCopy, VolumeMove,
-        command::{Command, Refusal},
+        ClusterState, CopyReason, MoveOptions, MovePhase, MoveStep, VolumeCopy, VolumeMove,
+        command::{Command, Entry, Outcome, Refusal},
     },
 };
-use roster_controller_planner::{Clock, VolumeGroup, task_condition};
+use roster_controller_planner::{Clock, Revert, VolumeGroup, task_condition};
 use roster_model::{
+    assignment::VolumeIdentity,
     cause::StopReason,
     collect::CollectBTree,
     feature::Feature,
-    id::{NodeId, ServiceId, Slot, VolumeName},
+    id::{NodeId, ServiceId, Slot, Version, VolumeName},
     task::{Desired, TaskCondition},
 };
-use roster_proto::wire::{self, volume_move::Phase};
+use roster_proto::wire::{self, volume_move::Phase, volume_request::Request};
 use tonic::Status;
 
 use crate::{
@@ -50,9 +51,7 @@ pub(super) async fn begin(
     }
     let mut options = options(&request)?;
     let (described, command) = if request.revert {
-        let copy = restored_copy(&state, &name)?;
-        let (described, copies) = revert(&state, copy).map_err(refused)?;
-        (described, Command::BeginRevert { copies, options })
+        revert(api, &state, &name, options, request.dry_run).await?
     } else {
         let group = movable(&state, &name).map_err(refused)?;
         let to = group.target(wanted.as_ref()).map_err(refused)?;
@@ -127,40 +126,82 @@ fn with_adoption_advice(state: &ClusterState, refusal: Refusal) -> Refusal {
     let Some(owner) = volume.and_then(|volume| volume.nodes.keys().next()) else { return refusal };
     let why = format!(
         "several nodes may have separate data under its name, as for a global service; once no such service uses it, \
-         `rctl volume adopt --node {owner} {name}` renames the data on the others and allows a move"
+         `rctl volume revert --node {owner} {name}` renames the data on the others and allows a move"
     );
     cannot(name, why)
 }
 
-/// The named copy, or the newest complete copy of the named volume.
-fn restored_copy<'a>(state: &'a ClusterState, name: &VolumeName) -> Result<&'a VolumeCopy, Status> {
-    let copies = state.volume_copies.values().filter(|copy| copy.name == *name || copy.of == *name);
-    let newest = copies.filter(|copy| copy.is_restorable()).max_by_key(|copy| copy.moved_by);
-    let none = || Status::not_found(format!("there is no old copy of {name}: `rctl volume ls` lists the copies"));
-    newest.map(Arc::as_ref).ok_or_else(none)
+/// Describes the return to the named copy or to the named volume's newest, and prepares it unless it is a dry run.
+async fn revert(
+    api: &Api,
+    state: &ClusterState,
+    name: &VolumeName,
+    mut options: MoveOptions,
+    is_dry_run: bool,
+) -> Result<(wire::VolumeMove, Command), Status> {
+    let Some(copy) = Revert::select(state, name) else {
+        return Err(Status::not_found(format!(
+            "there is no old copy or complete snapshot of {name}: `rctl volume ls` lists them, and --node uses the data \
+             that a node has under that name"
+        )));
+    };
+    let revert = checked_revert(state, copy, is_dry_run).map_err(|refusal| match refusal {
+        Refusal::CannotMove { volume, why } => {
+            Status::failed_precondition(format!("volume {volume} cannot be reverted: {why}"))
+        }
+        Refusal::NoSuchVolume(volume) => {
+            Status::not_found(format!("there is no volume {volume} to revert: apply its stack first"))
+        }
+        other => refused(other),
+    })?;
+    let copies = || revert.copies.values().filter_map(|name| state.volume_copies.get(*name));
+    if !is_dry_run && matches!(copy.reason, CopyReason::Import | CopyReason::Abandoned) {
+        // Such a copy may have no mark yet, and only marked data is renamed.
+        let identity = |epoch| VolumeIdentity { epoch, filled: true, abandoned_before: None }.into();
+        let volumes = copies().map(|copy| (copy.name.to_string(), identity(copy.epoch))).collect_map();
+        survey::ask(&api.broker, &copy.node, Request::Identify(wire::VolumeIdentities { volumes })).await?;
+    }
+    if !is_dry_run && (copy.reason.is_snapshot() || copy.node != revert.to) {
+        // Without the size, only the progress and the early check of the free space are missing.
+        let sizes =
+            survey::ask_briefly(&api.broker, &copy.node, survey::listing(revert.copies.values().copied(), true)).await;
+        options.bytes =
+            survey::listed(&copy.node, sizes.unwrap_or_default()).iter().filter_map(|volume| volume.bytes).sum();
+    }
+    let mut described = wire::VolumeMove {
+        volumes: revert.copies.keys().map(ToString::to_string).collect(),
+        bytes: options.bytes,
+        restored_copy: copy.name.to_string(),
+        restored_since: copy.since.into(),
+        restored_reason: copy.reason.to_string(),
+        ..described(&revert.group, &revert.to)
+    };
+    if revert.to == *revert.group.node {
+        described.warnings.clear();
+    }
+    described
+        .warnings
+        .extend(revert.other_volumes().map(|name| format!("{name} is used together with it, and is not reverted")));
+    Ok((described, revert.command(options)))
 }
 
-/// Describes the return to a copy, and lists the copies from the same moment that go with it.
-fn revert(state: &ClusterState, copy: &VolumeCopy) -> Result<(wire::VolumeMove, BTreeSet<VolumeName>), Refusal> {
-    let group = VolumeGroup::of(state, &copy.of)?;
-    if *group.node == copy.node {
-        return Err(cannot(&copy.of, format!("it is on {} like that copy; move it to another node first", copy.node)));
-    }
-    group.target(Some(&copy.node))?;
-    if let Some(task) = group.awaited_task().filter(|_| state.node_is_ready(group.node)) {
+fn checked_revert<'a>(state: &'a ClusterState, copy: &'a VolumeCopy, is_dry_run: bool) -> Result<Revert<'a>, Refusal> {
+    let revert = Revert::new(state, copy)?;
+    // A rollback checks its revert before it stops the stack.
+    if let Some(task) = revert.group.awaited_task().filter(|_| !is_dry_run && state.node_is_ready(revert.group.node)) {
         return Err(cannot(
             &copy.of,
             format!("{} must exit first; `rctl stop {}` stops it", task.name(), task.service),
         ));
     }
-    let sibling = |name: &VolumeName| {
-        let found = state.copies_of(name).find(|other| other.moved_by == copy.moved_by && other.is_restorable());
-        let lacking = || cannot(&copy.of, format!("it is used together with {name}, which has no copy from that time"));
-        found.map(|other| other.name.clone()).ok_or_else(lacking)
-    };
-    let copies = group.volumes.iter().map(sibling).try_collect_set()?;
-    let (restored_copy, restored_since) = (copy.name.to_string(), copy.since.into());
-    Ok((wire::VolumeMove { restored_copy, restored_since, ..described(&group, &copy.node) }, copies))
+    // The user learns of the state machine's refusals before being asked to confirm.
+    if is_dry_run {
+        let entry = Entry::new(copy.since, revert.command(MoveOptions::default()));
+        if let Outcome::Refused(refusal) = state.clone().apply(Version(state.version.0 + 1), &entry).outcome {
+            return Err(refusal);
+        }
+    }
+    Ok(revert)
 }
 
 fn described(group: &VolumeGroup<'_>, to: &NodeId) -> wire::VolumeMove {

@@ -80,7 +80,13 @@ fn copy_view(copy: &VolumeCopy) -> VolumeView {
         here: Vec::new(),
         kept_for: Vec::new(),
         moving_to: None,
-        copy: Some(CopyView { of: copy.of.clone(), role: copy.role, since: copy.since }),
+        copy: Some(CopyView {
+            of: copy.of.clone(),
+            role: copy.role,
+            since: copy.since,
+            reason: copy.reason.to_string(),
+            is_snapshot: copy.reason.is_snapshot(),
+        }),
     }
 }
 

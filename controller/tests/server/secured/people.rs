@@ -37,6 +37,7 @@ async fn a_viewer_is_not_sent_the_password_of_a_volume() {
     let (mut operator, mut viewer) = (client("operator").await, client("viewer").await);
     let (kind, options, device) = ("cifs".to_owned(), "password=sesame".to_owned(), "//files/share".to_owned());
     let spec = wire::VolumeSpec {
+        snapshots: None,
         file_system: Some(wire::FileSystem { r#type: kind, options, device }),
         ..Default::default()
     };

@@ -52,6 +52,8 @@ pub(super) fn use_own_names(stack: &mut StackSpec) -> Result<(), InvalidId> {
             name = own_name(stack, &name)?;
             spec.labels.insert(LABEL.to_owned(), String::new());
         }
+        // Their pauses would distort the measurements.
+        spec.snapshots = None;
         volumes.insert(name, spec);
     }
     for (name, spec) in mem::take(networks) {

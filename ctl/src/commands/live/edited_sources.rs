@@ -88,7 +88,7 @@ async fn deploy_without_replicas(id: &ServiceId, mut sources: Sources, client: &
     if let Some(spec) = sources.loaded.stack.services.get_mut(&id.name) {
         (spec.mode, spec.autoscale, spec.schedule) = (NO_REPLICAS, None, None);
     }
-    let applied = apply::plan_and_apply(client, &sources.wanted(), false, None, async |_| {}).await?;
+    let applied = apply::plan_and_apply(client, &sources.wanted(), false, None, None, async |_| {}).await?;
     match apply::converged(client, applied, Waiting::default(), true).await? {
         Outcome::Done => Ok(()),
         _ => Err(Error::Usage("the command was not run".to_owned())),

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use roster_client::{ConnectOptions, Volumes};
 use roster_model::{
     id::VolumeName,
-    report::{ServiceView, VolumeView},
+    report::{CopyRole, ServiceView, VolumeView},
     spec::Mode,
 };
 use roster_proto::wire;
@@ -94,23 +94,28 @@ pub(super) async fn is_moving(options: &ConnectOptions, nodes: &BTreeSet<String>
     Ok(volumes.iter().any(|volume| volume.name.is_of_replica() && volume.moving_to.is_some()))
 }
 
-/// Names the volumes that are still there, such as those of stopped services.
+/// Names the volumes that are still there, such as those of stopped services, and the copies that only a user deletes.
 pub(super) async fn warn_of_remaining(options: &ConnectOptions, nodes: &BTreeSet<String>, services: &[ServiceView]) {
-    let volumes = async {
-        let mut volumes = on_nodes(&mut roster_client::volumes(options).await?, nodes, services).await?;
-        volumes.retain(|volume| !volume.name.is_of_replica());
-        Ok::<_, Error>(volumes)
+    let all = async { listed(&mut roster_client::volumes(options).await?, Vec::new(), false).await };
+    let all = match all.await {
+        Ok(all) => all,
+        Err(error) => return anstream::eprintln!("Cannot check which volumes stay: {error}"),
     };
-    match volumes.await.as_deref() {
-        Ok([]) => {}
-        Ok([first, rest @ ..]) => {
-            let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
-            anstream::eprintln!(
-                "The data of volume {}{more} stays, and so do its replicas; --volumes moves both.",
-                first.name
-            );
+    let mut volumes = all.iter().filter(|volume| must_leave(volume, nodes, services) && !volume.name.is_of_replica());
+    if let Some(first) = volumes.next() {
+        let more = match volumes.count() {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        anstream::eprintln!(
+            "The data of volume {}{more} stays, and so do its replicas; --volumes moves both.",
+            first.name
+        );
+    }
+    for view in all.iter().filter(|view| is_on(view, nodes)) {
+        if let Some(copy) = view.copy.as_ref().filter(|copy| copy.role == CopyRole::Kept) {
+            anstream::eprintln!("{} ({}) stays; `rctl volume export` saves it.", view.name, copy.description());
         }
-        Err(error) => anstream::eprintln!("Cannot check which volumes stay: {error}"),
     }
 }
 
@@ -119,13 +124,22 @@ async fn on_nodes(
     nodes: &BTreeSet<String>,
     services: &[ServiceView],
 ) -> Result<Vec<VolumeView>, Error> {
+    Ok(listed(client, Vec::new(), false)
+        .await?
+        .into_iter()
+        .filter(|volume| must_leave(volume, nodes, services))
+        .collect())
+}
+
+fn must_leave(volume: &VolumeView, nodes: &BTreeSet<String>, services: &[ServiceView]) -> bool {
     let is_global = |id: &_| services.iter().any(|view| view.id == *id && view.spec.mode == Mode::Global);
-    let must_leave = |volume: &VolumeView| {
-        // The data of a global service belongs to its node.
-        let is_per_node = !volume.services.is_empty() && volume.services.iter().all(is_global);
-        let is_stored = volume.created.0 != 0 && volume.spec.file_system.is_none()
-            || volume.name.is_of_replica() && !volume.services.is_empty();
-        is_stored && !is_per_node && volume.nodes.iter().any(|node| nodes.contains(node.as_str()))
-    };
-    Ok(listed(client, Vec::new(), false).await?.into_iter().filter(must_leave).collect())
+    // The data of a global service belongs to its node.
+    let is_per_node = !volume.services.is_empty() && volume.services.iter().all(is_global);
+    let is_stored = volume.created.0 != 0 && volume.spec.file_system.is_none()
+        || volume.name.is_of_replica() && !volume.services.is_empty();
+    is_stored && !is_per_node && is_on(volume, nodes)
+}
+
+fn is_on(volume: &VolumeView, nodes: &BTreeSet<String>) -> bool {
+    volume.nodes.iter().any(|node| nodes.contains(node.as_str()))
 }

@@ -8,9 +8,8 @@ use std::{
 use roster_client::ConnectOptions;
 use roster_model::{
     cause::Cause,
-    collect::CollectBTree,
     id::{NodeId, ServiceId},
-    report::{CopyRole, VolumeView},
+    report::VolumeView,
     task::Task,
 };
 use roster_views::time::ago;
@@ -21,18 +20,33 @@ use crate::{commands::now, render::style::BUSY};
 /// A node that has just failed must not delay `ps` for long.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Services that wait for a volume, each with the node on which it is expected.
-type Waiting = BTreeSet<(ServiceId, NodeId)>;
+#[derive(Default)]
+pub(in crate::commands) struct Waiting {
+    /// Services that wait for a volume, each with the node on which it is expected.
+    services: BTreeSet<(ServiceId, NodeId)>,
+    /// Those of the nodes that are Down.
+    down: BTreeSet<NodeId>,
+}
 
 pub(in crate::commands) fn waiting(tasks: &[Task]) -> Waiting {
-    let waits = |task: &&Task| {
-        matches!(task.status.cause, Some(Cause::VolumeMissing { .. } | Cause::NodeDown { volume: Some(_), .. }))
-    };
-    tasks.iter().filter(waits).filter_map(|task| Some((task.service.clone(), task.node.clone()?))).collect_set()
+    let mut waiting = Waiting::default();
+    for task in tasks {
+        let mut nodes = Vec::new();
+        match &task.status.cause {
+            Some(Cause::VolumeMissing { .. }) => nodes.extend(&task.node),
+            Some(Cause::NodeDown { node, volume: Some(_), .. }) => {
+                nodes.push(node);
+                waiting.down.insert(node.clone());
+            }
+            _ => {}
+        }
+        waiting.services.extend(nodes.into_iter().map(|node| (task.service.clone(), node.clone())));
+    }
+    waiting
 }
 
 pub(in crate::commands) async fn print(waiting: &Waiting, options: &ConnectOptions) {
-    if waiting.is_empty() {
+    if waiting.services.is_empty() {
         return;
     }
     let volumes = async { listed(&mut roster_client::volumes(options).await?, Vec::new(), false).await };
@@ -46,24 +60,32 @@ pub(in crate::commands) async fn print(waiting: &Waiting, options: &ConnectOptio
 fn advice(waiting: &Waiting, volumes: &[VolumeView]) -> String {
     // A cause names one volume, but the replica needs all of its volumes on one node.
     let is_awaited = |it: &&VolumeView| {
-        waiting.iter().any(|(service, node)| it.services.contains(service) && it.nodes.contains(node))
+        waiting.services.iter().any(|(service, node)| it.services.contains(service) && it.nodes.contains(node))
     };
     let mut unknown: BTreeMap<&NodeId, Vec<&str>> = BTreeMap::new();
     for found in volumes.iter().filter(is_awaited).flat_map(VolumeView::unknown) {
         unknown.entry(&found.node).or_default().push(found.name.as_str());
     }
     let adoptions = unknown.into_iter().map(|(node, names)| {
-        let command = format!("rctl volume adopt --node {node} {}", names.join(" "));
+        let command = format!("rctl volume revert --node {node} {}", names.join(" "));
         format!("{node} has data of {} that the cluster has no record of: `{command}` uses it\n", names.join(", "))
     });
-    let reverts = volumes.iter().filter(is_awaited).filter_map(|VolumeView { name, .. }| {
-        let copies = volumes.iter().filter_map(|it| Some((it.nodes.first()?, it.copy.as_ref()?)));
-        let complete = copies.filter(|(_, it)| it.of == *name && matches!(it.role, CopyRole::Old | CopyRole::Kept));
-        let (node, copy) = complete.max_by_key(|(_, it)| it.since)?;
-        Some(format!(
-            "{node} has a copy of {name} that is {} old: if the newer data is lost, `rctl volume revert {name}` uses it\n",
-            ago(now(), copy.since)
-        ))
-    });
+    let reverts = volumes.iter().filter(is_awaited).filter_map(|volume| revert_advice(volume, volumes, waiting));
     adoptions.chain(reverts).collect()
+}
+
+fn revert_advice(
+    VolumeView { name, nodes, .. }: &VolumeView,
+    volumes: &[VolumeView],
+    waiting: &Waiting,
+) -> Option<String> {
+    let reachable = volumes.iter().filter_map(|view| Some((&view.here.first()?.node, view.copy.as_ref()?)));
+    let complete = reachable.filter(|(_, copy)| copy.of == *name && copy.role.is_restorable());
+    let (node, copy) = complete.max_by_key(|(_, copy)| copy.since)?;
+    let (kind, age) = (if copy.is_snapshot { "snapshot" } else { "copy" }, ago(now(), copy.since));
+    let remedy = match nodes.iter().find(|owner| waiting.down.contains(owner)) {
+        Some(owner) => format!("if {owner} is lost, run `rctl node fence {owner}` and `rctl volume revert {name}`"),
+        None => format!("if the newer data is lost, `rctl volume revert {name}` uses it"),
+    };
+    Some(format!("{node} has a {kind} of {name} that is {age} old: {remedy}\n"))
 }

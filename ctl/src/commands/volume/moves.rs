@@ -1,4 +1,4 @@
-//! `volume move` and `volume revert`: begins a move, which the leader completes, and shows its progress.
+//! `volume move`: begins a move, which the leader completes, and shows its progress.
 
 use std::{
     io::{self, IsTerminal},
@@ -6,14 +6,13 @@ use std::{
 };
 
 use roster_client::Volumes;
-use roster_model::{time::Timestamp, units::HumanDuration};
+use roster_model::units::HumanDuration;
 use roster_proto::wire::{self, volume_move::Phase};
-use roster_views::time::ago;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    cli::{Confirm, MoveLimits, MoveVolume},
-    commands::{confirm, now, unknown, write_out},
+    cli::{MoveLimits, MoveVolume},
+    commands::{unknown, write_out},
     error::{Error, Outcome},
     render::{style::BUSY, table::clean, volume_moves as render},
 };
@@ -21,8 +20,6 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between lines of progress if they cannot replace each other.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
-/// How long `revert` waits for the replicas.
-const REVERT_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) async fn run(args: MoveVolume, client: &mut Volumes) -> Result<Outcome, Error> {
     let MoveVolume { name, to, dry_run, detach, cancel, force, timeout, limits } = args;
@@ -40,18 +37,6 @@ pub(super) async fn run(args: MoveVolume, client: &mut Volumes) -> Result<Outcom
         return Ok(Outcome::Done);
     }
     follow(client, moved, timeout).await
-}
-
-pub(super) async fn revert(name: String, sure: &Confirm, client: &mut Volumes) -> Result<Outcome, Error> {
-    let request = |name, dry_run| wire::MoveVolumeRequest { name, dry_run, revert: true, ..Default::default() };
-    let planned = begin(client, request(name, true)).await?;
-    let wire::VolumeMove { volumes, from, to, restored_copy, restored_since, .. } = planned;
-    let (volumes, age) = (volumes.join(", "), ago(now(), Timestamp(restored_since)));
-    let effect = format!("This returns {volumes} to the copy on {to}, which is {age} old.");
-    confirm(sure, &format!("{effect} What was written since stays on {from}, as another copy."))?;
-    // Naming the copy keeps a repeated request from undoing the first.
-    let moved = begin(client, request(restored_copy, false)).await?;
-    follow(client, moved, REVERT_TIMEOUT).await
 }
 
 pub(in crate::commands) fn request(name: String, limits: &MoveLimits) -> wire::MoveVolumeRequest {
@@ -97,8 +82,9 @@ pub(in crate::commands) async fn follow(
     };
     let volumes = ended.volumes.join(", ");
     if ended.phase() == Phase::Aborted {
+        let outcome = if moved.restored_copy.is_empty() { "did not move" } else { "was not reverted" };
         return Err(Error::Refused(format!(
-            "{volumes} did not move, and stays on {}: {}",
+            "{volumes} {outcome}, and stays on {}: {}",
             ended.from,
             clean(&ended.reason)
         )));
@@ -111,12 +97,18 @@ pub(in crate::commands) async fn follow(
         );
         return Err(Error::NotConverged { summary, details });
     }
-    write_out(&render::done(&ended))?;
+    write_out(&render::done(&ended, &moved.restored_copy))?;
     if ended.not_up.is_empty() {
         return Ok(Outcome::Done);
     }
     let summary = format!("not all replicas are up on {} after {}:\n", ended.to, HumanDuration(timeout));
     let replicas: String = ended.not_up.iter().map(|(replica, why)| format!("  {replica}: {}\n", clean(why))).collect();
+    if !moved.restored_copy.is_empty() {
+        return Err(Error::NotConverged {
+            summary,
+            details: format!("{replicas}`rctl volume ls` lists the other copies, including the replaced data."),
+        });
+    }
     let details = format!(
         "{replicas}`rctl volume revert {name}` returns to the copy on {0}; after a drain, run `rctl node activate {0}` first.",
         ended.from

@@ -46,6 +46,7 @@ fn revisions_differ_service_by_service() {
     };
     let field = FieldChange { path: "image".into(), before: Some("a:1".into()), after: Some("a:2".into()) };
     let changes = StackPlan {
+        snapshots: vec![],
         stack: "hello".parse().unwrap(),
         base: Version(0),
         services: vec![
@@ -60,6 +61,6 @@ fn revisions_differ_service_by_service() {
         }],
     };
     insta::assert_snapshot!("difference", plain(&history::difference(3, 5, &changes)));
-    let same = StackPlan { services: Vec::new(), files: Vec::new(), ..changes };
+    let same = StackPlan { snapshots: vec![], services: Vec::new(), files: Vec::new(), ..changes };
     assert_eq!(history::difference(3, 5, &same), "Revisions 3 and 5 of stack hello do not differ.\n");
 }

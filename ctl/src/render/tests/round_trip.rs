@@ -65,7 +65,7 @@ fn volumes_of(stack: &mut StackSpec) -> Vec<VolumeView> {
     let labels = [("team".to_owned(), "$shop".to_owned())].into();
     let all = [
         ("elsewhere", VolumeSpec { external: true, ..VolumeSpec::default() }),
-        ("shop_data", VolumeSpec { file_system: Some(file_system), labels, external: false }),
+        ("shop_data", VolumeSpec { file_system: Some(file_system), labels, ..VolumeSpec::default() }),
     ];
     let mut views = Vec::new();
     for (name, spec) in all {

@@ -51,6 +51,8 @@ pub(crate) async fn list(request: Request) -> Result<Response> {
     let filters = request.query.filters(&["dangling", "driver", "label", "name"])?;
     let is_named = filters.pattern("name")?;
     let mut volumes = found(&request, Vec::new(), false).await?;
+    // Scripts remove whatever Docker lists as dangling.
+    volumes.retain(|volume| volume.copy.as_ref().is_none_or(|copy| !copy.is_snapshot));
     volumes.retain(|volume| {
         is_named(volume.name.as_str())
             && filters.equal("driver", "local")

@@ -98,7 +98,11 @@ pub(crate) fn volume_spec(
     let file_system = fields.object(options, |options| {
         Ok(FileSystem { kind: options.get("type")?, options: options.get("o")?, device: options.get("device")? })
     })?;
-    Ok(VolumeSpec { file_system: Some(file_system).filter(|it| *it != FileSystem::default()), labels, external: false })
+    Ok(VolumeSpec {
+        file_system: Some(file_system).filter(|it| *it != FileSystem::default()),
+        labels,
+        ..VolumeSpec::default()
+    })
 }
 
 /// An entry of `Tmpfs`, with options as for mount(8).

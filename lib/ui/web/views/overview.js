@@ -68,6 +68,7 @@ function problems() {
     ...nodes.filter((node) => nodeState(node)[0] === "bad").map((node) => problem(nodeState(node), nodeLink(node.name), html`its agent stopped responding ${age(node.since)}`)),
     ...services.map(([id, service], index) => serviceProblem(id, service, tasks.get(id) ?? [], index < MAX_LOGS)),
     ...rolledBack.map(([id, service]) => problem(serviceState(service), serviceLink(id), "its last update was rolled back", lastError(id))),
+    ...[...state.services].flatMap(([id, service]) => (service.data_warnings ?? []).map((text) => problem(["busy", "Data"], serviceLink(id), text))),
     ...(listed?.faults ?? []).map((fault) => problem(["busy", "Fault"], html`<a href="#/faults">${fault.what}</a>`, `by ${fault.by}, ends ${relative(fault.until)}`)),
   ];
   if (!all.length) return html`<p class="no-problems">${badge(["good", "Nothing is wrong."])}</p>`;

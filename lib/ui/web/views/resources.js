@@ -8,12 +8,9 @@ import { byName, matches, resource } from "../store.js";
 /** Listing volumes or images asks every node. */
 const MAX_AGE_MS = 10_000;
 
-/** What a move has made a copy for. @type {Record<string, string>} */
-const COPIES = { incoming: "Incoming copy", old: "Old copy", kept: "Kept copy", discarded: "Discarded copy" };
-
 /** @param {Volume} volume */
-function volumeState({ moving_to, copy_of, copy_role, services }) {
-  if (copy_of) return badge([copy_role === "incoming" ? "busy" : "off", `${COPIES[copy_role ?? ""] ?? "Copy"} of ${copy_of}`]);
+function volumeState({ moving_to, copy_of, copy_role, copy_reason, services }) {
+  if (copy_of) return badge([copy_role === "incoming" ? "busy" : "off", `Copy of ${copy_of}: ${copy_reason}`]);
   return badge(moving_to ? ["busy", `Moving to ${moving_to}`] : services.length ? ["good", "In use"] : ["off", "Unused"]);
 }
 
@@ -24,7 +21,7 @@ const volumeTable = (volumes) =>
     State: volumeState,
     "Data on": (volume) => prose(commas([...volume.nodes.map(nodeLink), ...volume.unknown_on.map((node) => `${node} (not recorded)`)])),
     "Used by": (volume) => prose(commas(volume.services.map(serviceLink))),
-    Created: (volume) => (volume.created ? age(volume.created) : "–"),
+    Created: ({ created, copied }) => (created ? age(created) : copied ? age(copied) : "–"),
   });
 
 /** @param {Network[]} networks */

@@ -43,6 +43,7 @@ function summary(service) {
     ["Ports", service.ports.join(", ")],
     ["Autoscaling", autoscale && `${autoscale.min} to ${autoscale.max} replicas`],
     ["Status", service.waits],
+    ["Data", service.data_warnings?.join("; ")],
   ]);
 }
 

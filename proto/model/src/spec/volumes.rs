@@ -8,7 +8,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Mode, Mount, ServiceSpec, TaskSpec, UpdateOrder};
+use super::{Mode, Mount, ServiceSpec, SnapshotPolicy, TaskSpec, UpdateOrder};
 use crate::id::{Slot, VolumeName};
 
 /// How long a replica waits for a Down node that has the data of its anonymous volumes.
@@ -42,6 +42,8 @@ pub struct VolumeSpec {
     /// The volume does not belong to the stack and must already exist.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub external: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshots: Option<SnapshotPolicy>,
 }
 
 /// Arguments of mount(8): `driver_opts` of the driver `local`.
@@ -68,8 +70,8 @@ impl FileSystem {
 }
 
 impl VolumeSpec {
-    /// Whether it may have a template as its name: Roster creates such volumes, each as a directory on a node.
-    pub fn allows_template(&self) -> bool {
+    /// Whether the stack creates it as a directory on a node, which a template as its name and snapshots require.
+    pub fn is_own_directory(&self) -> bool {
         !self.external && self.file_system.is_none()
     }
 

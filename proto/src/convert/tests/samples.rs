@@ -35,6 +35,7 @@ pub(super) fn full_stack() -> StackSpec {
         volumes: BTreeMap::from([(
             volume(),
             VolumeSpec {
+                snapshots: Some(roster_model::spec::SnapshotPolicy::new(Duration::from_secs(3600))),
                 file_system: Some(file_system()),
                 labels: BTreeMap::from([("team".into(), "shop".into())]),
                 external: true,

@@ -50,6 +50,7 @@ pub(super) enum Action {
     Drain,
     MoveVolume,
     ImportVolume,
+    SnapshotVolume,
     Rename,
     Prune,
     Restore,
@@ -76,7 +77,7 @@ impl Action {
         all.extend([Self::Drain, Self::MoveVolume, Self::Rename, Self::Prune, Self::Restore, Self::KillWithoutLeader]);
         all.extend([Self::NewAddress, Self::ClockStep, Self::Suspend, Self::LongBreak, Self::Revert, Self::SlowLink]);
         all.extend([Absence::Stall, Absence::Suspend, Absence::Shutdown].map(Self::Staggered));
-        all.extend([Self::ImportVolume, Self::UnpreparedUpdate, Self::MissedTag, Self::Fallback]);
+        all.extend([Self::ImportVolume, Self::SnapshotVolume, Self::UnpreparedUpdate, Self::MissedTag, Self::Fallback]);
         all
     }
 
@@ -142,6 +143,7 @@ impl<'a> Soak<'a> {
             }
             Action::Drain => self.drain(),
             Action::MoveVolume => _ = self.move_volume(),
+            Action::SnapshotVolume => self.snapshot_volume(),
             Action::ImportVolume => self.import_volume(),
             Action::Rename => self.rename_writer(),
             Action::Prune => self.prune(),
@@ -208,7 +210,8 @@ impl<'a> Soak<'a> {
     }
 
     fn apply_writer(&self) {
-        let file = self.cluster.spec(&self.writer.spec(self.writer_name));
+        let file =
+            self.cluster.spec(&self.writer.spec(self.writer_name).replace("{data: {}}", "{data: {x-snapshots: 5s}}"));
         retry(self.cluster, &["apply", "--prune", "--detach", &file.to_string_lossy()]);
     }
 
@@ -383,6 +386,17 @@ impl<'a> Soak<'a> {
         }
     }
 
+    /// Takes a snapshot of the running writer. It reverts only to one of the stopped writer, which loses no write.
+    fn snapshot_volume(&self) {
+        let cluster = self.cluster;
+        retry(cluster, &["volume", "snapshot", VOLUME]);
+        self.writer.until_written(1);
+        retry(cluster, &["stop", "shop"]);
+        retry(cluster, &["volume", "snapshot", VOLUME]);
+        retry(cluster, &["volume", "revert", VOLUME, "--yes"]);
+        retry(cluster, &["start", "shop"]);
+    }
+
     /// The old service keeps writing after SIGTERM, so a new one that starts too early acknowledges numbers twice.
     fn rename_writer(&mut self) {
         self.writer_name = if self.writer_name == "db" { "database" } else { "db" };
@@ -467,12 +481,12 @@ impl<'a> Soak<'a> {
         cluster.start_daemon("h1", Daemon::Controller);
         retry(&cluster.on("h1"), &["cluster", "restore", &backup]);
         fs::remove_file(backup).unwrap();
-        let adopt = ["volume", "adopt", "--node", to, VOLUME];
+        let revert = ["volume", "revert", "--node", to, VOLUME];
         wait::within(TIMEOUT, "rctl to name the newer data", || {
             let output = cluster.rctl(&["ps"]);
-            if output.stderr.contains(&adopt.join(" ")) { Ok(()) } else { Err(output) }
+            if output.stderr.contains(&revert.join(" ")) { Ok(()) } else { Err(output) }
         });
-        retry(cluster, &adopt);
+        retry(cluster, &[&revert[..], &["--yes"]].concat());
         cluster.done(cluster.lab.up(|step| eprintln!("    {step}")));
     }
 }

@@ -22,14 +22,14 @@ enum Phase {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Fault<'a> {
+pub(crate) enum Fault<'a> {
     Kill(&'a str, Daemon),
     PowerCut(&'a str),
     Partition(&'a str),
 }
 
 impl Fault<'_> {
-    fn inject(self, cluster: &TestCluster) {
+    pub(crate) fn inject(self, cluster: &TestCluster) {
         match self {
             Self::Kill(host, daemon) => cluster.signal(host, daemon, Signal::SIGKILL),
             Self::PowerCut(host) => cluster.kill(host),
@@ -37,7 +37,7 @@ impl Fault<'_> {
         }
     }
 
-    fn repair(self, cluster: &TestCluster) {
+    pub(crate) fn repair(self, cluster: &TestCluster) {
         match self {
             Self::Kill(host, daemon) => cluster.start_daemon(host, daemon),
             Self::PowerCut(host) => {

@@ -50,7 +50,7 @@ fn data_that_moved_after_a_backup_is_named_and_adopted() {
     until_succeeds(&cluster.on("h1"), &["cluster", "restore", &backup], "");
 
     let adopt = ["volume", "adopt", "--node", "h3", "shop_data", "shop_wal"];
-    until_succeeds(&cluster, &["ps"], &adopt.join(" "));
+    until_succeeds(&cluster, &["ps"], "rctl volume revert --node h3 shop_data shop_wal");
     cluster.until_nodes("Ready", &["h1", "h2", "h3"]);
     cluster.ok(&adopt);
     until_succeeds(&cluster, &["exec", "db", "cat", "/data/new", "/wal/new"], "");

@@ -184,7 +184,7 @@ impl Containers {
         }
         let running = self.running_bundle(task);
         is_ours(&running.map_err(|error| if program.tools { LiveError::NotKept(task.to_string()) } else { error })?)?;
-        self.refuse_frozen(task)?;
+        self.refuse_frozen(task).await?;
         let cgroup = self.cgroup(task)?;
         let group = format!("live-{:016x}", rand::random::<u64>());
         let own = CgroupDirs(vec![cgroup.0[0].join(&group)]);

@@ -34,7 +34,7 @@ impl Containers {
         tasks.filter_map(|task| self.squeeze_of(&task).map(|squeezed| (task, squeezed))).collect()
     }
 
-    fn squeeze_of(&self, task: &TaskId) -> Option<Squeezed> {
+    pub(super) fn squeeze_of(&self, task: &TaskId) -> Option<Squeezed> {
         let squeezed = self.bundle(task).squeezed().ok().flatten()?;
         // An exited container still has its record, so check that it is running.
         self.see(task).is_ok_and(|seen| seen.is_some()).then_some(squeezed)
@@ -53,8 +53,10 @@ impl Containers {
         }
     }
 
-    /// Fails if the container is frozen, for operations that would otherwise block until it is thawed.
-    pub(in crate::linux) fn refuse_frozen(&self, task: &TaskId) -> Result<(), LiveError> {
+    /// Fails if the container is frozen, for operations that would otherwise block until it is thawed. The pause of a
+    /// snapshot is short, so this waits for it instead.
+    pub(in crate::linux) async fn refuse_frozen(&self, task: &TaskId) -> Result<(), LiveError> {
+        let _deferred = self.defer_snapshots(task).await;
         match self.is_frozen(task) {
             false => Ok(()),
             true if self.is_frozen_by_fault(task) => Err(LiveError::Frozen),

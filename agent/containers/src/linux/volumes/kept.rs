@@ -2,10 +2,11 @@
 
 use std::{
     fs, io,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
-use roster_model::{id::VolumeName, report::NodeVolume};
+use roster_model::{id::VolumeName, report::NodeVolume, time::Timestamp};
 use roster_runtime::rootfs::mount_points;
 
 use super::{VolumeError, Volumes, failed, labels, mark::Mark};
@@ -34,13 +35,14 @@ impl Volumes {
                 if measure { Some(size(&path).map_err(failed(format!("measure volume {name}")))?) } else { None };
             // An unreadable mark must not hide the volume. The error is reported when the volume is mounted.
             let epoch = Mark::read(&entry.path()).ok().flatten().map(|mark| mark.epoch);
+            let marked = entry.metadata().ok().map(|home| Timestamp(home.ctime().unsigned_abs() * 1_000_000));
             let mount_points = self.inside(&name, &mounted);
             // Listed without its labels, the volume might be pruned against a filter.
             let warn =
                 |error: &io::Error| tracing::warn!(%name, "the volume is not listed: cannot read its labels: {error}");
             let Ok(labels) = labels::read(&entry.path()).inspect_err(warn) else { continue };
             let (node, path) = (self.node.clone(), path.display().to_string());
-            found.push(NodeVolume { name, node, path, bytes, epoch, mount_points, labels });
+            found.push(NodeVolume { name, node, path, bytes, epoch, marked, mount_points, labels });
         }
         found.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(found)
@@ -49,6 +51,10 @@ impl Volumes {
     /// Removes a volume. Its files are deleted in the background.
     pub(in crate::linux) fn remove(&self, name: &VolumeName, trash: &Trash) -> Result<(), VolumeError> {
         let home = self.home(name);
+        if self.exporting.is_in_use(name) {
+            let reason = "it is being exported; try again when that has ended".to_owned();
+            return Err(VolumeError::Impossible { what: format!("removing volume {name}"), reason });
+        }
         self.refuse_inner_mounts(name, "removing")?;
         let removed = disk::unmount(&home.join("data")).and_then(|()| trash.take(&home));
         removed.map_err(failed(format!("remove volume {name}")))

@@ -48,6 +48,14 @@ impl Mark {
         }
     }
 
+    /// Durably removes the mark, if there is one.
+    pub(super) fn remove(home: &Path) -> io::Result<()> {
+        match fs::remove_file(home.join(MARK)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => File::open(home)?.sync_all(),
+        }
+    }
+
     /// Writes the mark. On return it is durable, as are `home` and its entries.
     pub(super) fn write(epoch: Version, home: &Path) -> io::Result<()> {
         let mark = Self { epoch, mounted: is_mounted(home) };
@@ -93,7 +101,8 @@ impl Volumes {
         let (path, file) = (data.display(), file.display());
         match mark {
             _ if !data.is_dir() => Some(format!("{path} does not exist on node {node}")),
-            Some(Mark { epoch, .. }) if epoch != identity.epoch => {
+            // An anonymous volume outlives its record, which ends with its service.
+            Some(Mark { epoch, .. }) if epoch != identity.epoch && !name.is_of_replica() => {
                 Some(format!("{path} on node {node} is another volume of that name (delete {file} to use it anyway)"))
             }
             Some(Mark { mounted: true, .. }) if !is_mounted(&home) => Some(format!(

@@ -15,41 +15,55 @@ struct Entry {
     /// The mounted directory, relative to the root of its file system.
     root: PathBuf,
     mount_point: PathBuf,
+    is_writable: bool,
 }
 
 fn parse(text: &[u8]) -> impl Iterator<Item = Entry> {
     text.split(|byte| *byte == b'\n').filter_map(|line| {
         let field = |number| mountinfo_path(line, number);
-        Some(Entry { device: field(2)?, root: field(3)?, mount_point: field(4)? })
+        let is_writable = field(5)?.as_os_str().as_encoded_bytes().starts_with(b"rw");
+        Some(Entry { device: field(2)?, root: field(3)?, mount_point: field(4)?, is_writable })
     })
 }
 
 /// A process in whose mount namespace `directory`, or something inside it, is mounted.
 pub(super) fn process_with(directory: &Path) -> io::Result<Option<u32>> {
-    find_process(directory, &[])
+    find_process(directory, all_processes()?, |_| true)
 }
 
 /// Like [`process_with`], but ignores the host's own mounts, such as that of the volume's file system.
 pub(super) fn container_with(directory: &Path) -> io::Result<Option<u32>> {
-    find_process(directory, &parse(&fs::read("/proc/self/mountinfo")?).collect::<Vec<_>>())
+    let own: Vec<Entry> = parse(&fs::read("/proc/self/mountinfo")?).collect();
+    find_process(directory, all_processes()?, |mount| !own.contains(mount))
 }
 
-fn find_process(directory: &Path, ignored: &[Entry]) -> io::Result<Option<u32>> {
+/// Whether one of the processes has a writable mount of `directory`, or of something inside it.
+pub(super) fn is_writable_by(directory: &Path, processes: &[i32]) -> io::Result<bool> {
+    let processes = processes.iter().map(|pid| pid.unsigned_abs()).collect();
+    Ok(find_process(directory, processes, |mount| mount.is_writable)?.is_some())
+}
+
+fn all_processes() -> io::Result<Vec<u32>> {
+    let mut processes = Vec::new();
+    for entry in fs::read_dir("/proc")? {
+        processes.extend(entry?.file_name().to_str().and_then(|name| name.parse::<u32>().ok()));
+    }
+    Ok(processes)
+}
+
+fn find_process(directory: &Path, processes: Vec<u32>, counts: impl Fn(&Entry) -> bool) -> io::Result<Option<u32>> {
     let (directory, own) = (directory.canonicalize()?, fs::read("/proc/self/mountinfo")?);
     let Some((device, inner)) = locate(&own, &directory) else {
         return Err(io::Error::other("its file system is not in the mount table"));
     };
     let mut seen = HashSet::new();
-    for process in fs::read_dir("/proc")? {
-        let path = process?.path();
-        let Some(pid) = path.file_name().and_then(|name| name.to_str()?.parse().ok()) else { continue };
+    for pid in processes {
+        let path = Path::new("/proc").join(pid.to_string());
         // Both reads fail for a process that has exited.
         let Some(namespace) = fs::read_link(path.join("ns/mnt")).ok().filter(|it| !seen.contains(it)) else { continue };
         let Ok(mounts) = fs::read(path.join("mountinfo")) else { continue };
         seen.insert(namespace);
-        if parse(&mounts)
-            .any(|mount| mount.device == device && mount.root.starts_with(&inner) && !ignored.contains(&mount))
-        {
+        if parse(&mounts).any(|mount| mount.device == device && mount.root.starts_with(&inner) && counts(&mount)) {
             return Ok(Some(pid));
         }
     }

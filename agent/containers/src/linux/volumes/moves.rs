@@ -20,10 +20,12 @@ use crate::linux::disk::private_dir;
 
 /// A copy leaves a twentieth of the disk free for the node's other data, but no more than this.
 const MAX_RESERVE: u64 = 1 << 30;
+/// A snapshot leaves more, because nobody watches it, and the node's volumes must still be able to grow.
+const SNAPSHOT_RESERVE_FACTOR: u64 = 3;
 
 /// All methods block on disk I/O.
 #[derive(Clone, Debug)]
-pub struct VolumeMoves(Arc<Volumes>);
+pub struct VolumeMoves(pub(super) Arc<Volumes>);
 
 impl VolumeMoves {
     pub(in crate::linux) fn new(volumes: Arc<Volumes>) -> Self {
@@ -38,7 +40,7 @@ impl VolumeMoves {
         if import::is_elsewhere(&data).map_err(failed(format!("inspect {}", data.display())))? {
             let reason =
                 format!("{} is a symlink or a mount point; move that disk, or export the volume", data.display());
-            return Err(VolumeError::Impossible { what: format!("moving volume {name}"), reason });
+            return Err(VolumeError::Impossible { what: format!("copying volume {name}"), reason });
         }
         Ok(data)
     }
@@ -54,20 +56,22 @@ impl VolumeMoves {
     }
 
     /// Fails unless the disk has space for copies of this size. Returns the space that must stay free.
-    pub fn check_space(&self, copies: &[VolumeName], bytes: u64) -> Result<u64, VolumeError> {
+    pub fn check_space(&self, copies: &[VolumeName], bytes: u64, is_snapshot: bool) -> Result<u64, VolumeError> {
         let measure = || -> io::Result<(u64, u64)> {
             private_dir(&self.0.dir)?;
             let disk = statvfs(&self.0.dir)?;
             let earlier = copies.iter().map(|name| self.data(name)).filter(|data| data.exists());
             let reusable = earlier.map(|data| kept::size(&data)).sum::<io::Result<u64>>()?;
             let reserve = (disk.blocks() * disk.fragment_size() / 20).min(MAX_RESERVE);
+            let reserve = if is_snapshot { reserve * SNAPSHOT_RESERVE_FACTOR } else { reserve };
             Ok(((disk.blocks_available() * disk.fragment_size() + reusable).saturating_sub(reserve), reserve))
         };
         let (usable, reserve) =
             measure().map_err(failed(format!("measure the free space in {}", self.0.dir.display())))?;
         if usable < bytes {
             let (path, usable) = (self.0.dir.display(), Bytes(usable));
-            let reason = format!("the disk of {path} has space for only {usable}; free some, or choose another node");
+            let remedy = if is_snapshot { "keep fewer snapshots" } else { "choose another node" };
+            let reason = format!("the disk of {path} has space for only {usable}; free some, or {remedy}");
             return Err(VolumeError::Impossible { what: format!("storing {}", Bytes(bytes)), reason });
         }
         Ok(reserve)

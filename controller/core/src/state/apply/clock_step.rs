@@ -1,4 +1,5 @@
-//! Keeps the ages and deadlines of nodes, controllers, faults and the brake across a step of the leader's wall clock.
+//! Keeps the ages and deadlines of nodes, controllers, faults, snapshots and the brake across
+//! a step of the leader's wall clock.
 //!
 //! Not here: leases and delays, which use monotonic time, and the times that hosts report for their tasks.
 
@@ -12,7 +13,7 @@ use roster_model::{
 };
 
 use super::Edit;
-use crate::state::controllers::ControllerInfo;
+use crate::state::{VolumeCopy, controllers::ControllerInfo};
 
 /// A time may be this far in the future without being wrong: clocks differ a little, and a fault begins after a delay.
 const TOLERANCE: Duration = Duration::from_secs(30);
@@ -49,6 +50,11 @@ impl Edit<'_> {
             let (since, until) = (correct(fault.since), deadline(fault.since, fault.until));
             self.state.faults.insert(fault.id.clone(), Arc::new(Fault { since, until, ..Fault::clone(fault) }));
             self.changed = true;
+        }
+        for copy in before.volume_copies.values() {
+            if copy.reason.is_snapshot() && copy.since.since(now) > TOLERANCE {
+                self.put_copy(VolumeCopy { since: correct(copy.since), ..VolumeCopy::clone(copy) });
+            }
         }
         if let Some(brake) = self.state.brake.as_mut().filter(|it| correct(it.since) != it.since) {
             brake.original_since = Some(brake.id());

@@ -9,7 +9,7 @@ use roster_model::{
 };
 
 use super::Edit;
-use crate::state::{VolumeCopy, command::Refusal};
+use crate::state::{CopyReason, MAX_VOLUMES, VolumeCopy, command::Refusal};
 
 impl Edit<'_> {
     pub(super) fn put_copy(&mut self, copy: VolumeCopy) {
@@ -25,10 +25,37 @@ impl Edit<'_> {
         }
     }
 
-    /// Gives all old copies of the volume another role.
+    pub(super) fn refuse_more_copies(&self) -> Result<(), Refusal> {
+        if self.state.volume_copies.len() >= MAX_VOLUMES {
+            return Err(Refusal::Limit(format!(
+                "there are {MAX_VOLUMES} copies of volumes: `rctl volume rm` removes some"
+            )));
+        }
+        Ok(())
+    }
+
+    pub(super) fn record_copies(&mut self, copies: &[VolumeCopy]) {
+        for copy in copies {
+            let VolumeCopy { name, of: volume, node, reason, .. } = copy;
+            let is_taken = self.state.volume_copies.contains_key(name) || self.state.volumes.contains_key(name);
+            if !is_taken && self.state.nodes.contains_key(node) && self.refuse_more_copies().is_ok() {
+                self.put_copy(VolumeCopy { moved_by: copy.moved_by.min(self.version), ..copy.clone() });
+                let message = format!("{node} keeps data of volume {volume} as {name} ({reason})");
+                self.emit_for_volume(Action::Update, volume, message);
+            }
+        }
+    }
+
+    /// Gives another role to the volume's copies that would be deleted automatically.
     pub(super) fn change_old_copies(&mut self, volume: &VolumeName, to: CopyRole) {
-        let names: Vec<VolumeName> = self.state.copies_of(volume).map(|copy| copy.name.clone()).collect();
-        names.iter().for_each(|name| self.change_copy_role(name, CopyRole::Old, to));
+        for copy in self.state.volume_copies.clone().values() {
+            // A snapshot is of use only as a whole, and nothing else deletes its part of an anonymous volume.
+            let is_sibling = copy.group.contains(volume) && (to == CopyRole::Kept || copy.of.is_of_replica());
+            if (copy.of == *volume || is_sibling) && matches!(copy.role, CopyRole::Old | CopyRole::Automatic) {
+                self.change_copy_role(&copy.name, copy.role, to);
+            }
+        }
+        self.discard_expired_snapshots(volume);
     }
 
     /// Cancels the deletion of the copies from moves before a lost version. After the lost changes, any of them may
@@ -36,7 +63,7 @@ impl Edit<'_> {
     pub(super) fn keep_copies_before(&mut self, lost: Version) {
         let copies: Vec<_> = self.state.volume_copies.values().filter(|copy| copy.moved_by < lost).cloned().collect();
         for copy in copies {
-            if copy.is_renamed && matches!(copy.role, CopyRole::Incoming | CopyRole::Discarded) {
+            if copy.is_renamed && matches!(copy.role, CopyRole::Incoming | CopyRole::Expired | CopyRole::Discarded) {
                 // It may be incomplete or gone. Without a record, whatever exists is listed as unknown data.
                 self.state.volume_copies.remove(&copy.name);
             } else {
@@ -55,18 +82,24 @@ impl Edit<'_> {
                 return Err(Refusal::VolumeMoving(copy.of.clone()));
             }
             self.change_copy_role(name, copy.role, CopyRole::Discarded);
-            let stack = self.state.volumes.get(&copy.of).and_then(|volume| volume.stack.clone());
-            self.emit_volume(Action::Remove, stack.as_ref(), || {
-                format!("the copy {name} on {} is being deleted", copy.node)
-            });
+            self.emit_for_volume(
+                Action::Remove,
+                &copy.of,
+                format!("the copy {name} on {} is being deleted", copy.node),
+            );
         }
         Ok(())
     }
 
     pub(super) fn note_copies(&mut self, renamed: &BTreeSet<VolumeName>, gone: &BTreeSet<VolumeName>) {
         for name in renamed {
-            if let Some(copy) = self.state.volume_copies.get(name).filter(|copy| !copy.is_renamed) {
-                self.put_copy(VolumeCopy { is_renamed: true, ..VolumeCopy::clone(copy) });
+            if let Some(copy) = self.state.volume_copies.get(name).filter(|copy| !copy.is_renamed).cloned() {
+                self.put_copy(VolumeCopy { is_renamed: true, ..VolumeCopy::clone(&copy) });
+                if copy.reason == CopyReason::Abandoned && copy.is_restorable() {
+                    let message =
+                        format!("{} has returned, and keeps its data of volume {} as {name}", copy.node, copy.of);
+                    self.emit_for_volume(Action::Warn, &copy.of, message);
+                }
             }
         }
         for name in gone {
@@ -77,7 +110,7 @@ impl Edit<'_> {
         }
     }
 
-    /// Forgets the copies on a node that is removed. If it joins again, they are listed as unknown data.
+    /// Forgets the copies on a node that is removed. If it joins again, they are found on its disk.
     pub(super) fn forget_copies_on(&mut self, node: &NodeId) {
         let copies: Vec<_> = self.state.volume_copies.values().filter(|copy| copy.node == *node).cloned().collect();
         for copy in copies {

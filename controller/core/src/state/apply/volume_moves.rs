@@ -16,7 +16,7 @@ use roster_model::{
 
 use super::Edit;
 use crate::state::{
-    Hold, MAX_VOLUMES, MoveOptions, MovePhase, MoveStep, MovedVolume, Volume, VolumeCopy, VolumeMove, command::Refusal,
+    CopyReason, Hold, MoveOptions, MovePhase, MoveStep, MovedVolume, Volume, VolumeCopy, VolumeMove, command::Refusal,
 };
 
 /// How many ended moves are kept, so that a client can still learn the outcome.
@@ -29,22 +29,26 @@ impl Edit<'_> {
         to: &NodeId,
         options: MoveOptions,
     ) -> Result<(), Refusal> {
-        if self.state.volume_copies.len() >= MAX_VOLUMES {
-            return Err(Refusal::Limit(format!(
-                "there are {MAX_VOLUMES} copies of volumes: `rctl volume rm` removes some"
-            )));
-        }
-        let Some(moved) = self.new_move(volumes.iter().map(|name| (name, None)).collect_map(), to, options)? else {
-            return Ok(());
-        };
-        for (name, volume) in &moved.volumes {
-            self.put_copy(self.new_copy(&moved, name, &volume.incoming, (to, moved.epoch), CopyRole::Incoming));
-        }
+        self.refuse_more_copies()?;
+        let volumes = volumes.iter().map(|name| (name, None)).collect_map();
+        let Some(moved) = self.new_move(volumes, to, options, CopyReason::Move)? else { return Ok(()) };
+        self.add_incoming_copies(&moved);
         self.put_move(moved, |it| format!("is being copied from {} to {}", it.from, it.to));
         Ok(())
     }
 
-    pub(super) fn begin_revert(&mut self, copies: &BTreeSet<VolumeName>, options: MoveOptions) -> Result<(), Refusal> {
+    fn add_incoming_copies(&mut self, moved: &VolumeMove) {
+        for (name, volume) in &moved.volumes {
+            self.put_copy(self.new_copy(moved, name, &volume.incoming, (&moved.to, moved.epoch), CopyRole::Incoming));
+        }
+    }
+
+    pub(super) fn begin_revert(
+        &mut self,
+        copies: &BTreeSet<VolumeName>,
+        to: Option<&NodeId>,
+        options: MoveOptions,
+    ) -> Result<(), Refusal> {
         let restorable = |name: &VolumeName| {
             let copy = self.state.volume_copies.get(name).filter(|copy| copy.is_restorable());
             copy.cloned().ok_or_else(|| Refusal::NoSuchVolume(name.clone()))
@@ -57,8 +61,22 @@ impl Edit<'_> {
             self.abort(VolumeMove::clone(unfinished), "it was reverted");
         }
         let volumes = copies.iter().map(|copy| (&copy.of, Some(&**copy))).collect_map();
-        let Some(mut moved) = self.new_move(volumes, &first.node, options)? else { return Ok(()) };
+        let reason = match to {
+            None => CopyReason::Move,
+            Some(_) if self.state.node_is_ready(self.state.owner_of(&first.of)?.0) => CopyReason::Revert,
+            Some(_) => CopyReason::Abandoned,
+        };
+        let Some(mut moved) = self.new_move(volumes, to.unwrap_or(&first.node), options, reason)? else {
+            return Ok(());
+        };
         match unfinished {
+            _ if moved.volumes.values().any(|volume| volume.source.is_some()) => {
+                self.refuse_unknown_writers(&moved)?;
+                self.add_incoming_copies(&moved);
+                self.put_move(moved, |moved| {
+                    format!("is being restored on {} from a copy on {}", moved.to, first.node)
+                });
+            }
             Some(unfinished) => {
                 moved.stopped.clone_from(&unfinished.stopped);
                 self.switch(moved);
@@ -77,6 +95,7 @@ impl Edit<'_> {
         volumes: BTreeMap<&VolumeName, Option<&VolumeCopy>>,
         to: &NodeId,
         options: MoveOptions,
+        reason: CopyReason,
     ) -> Result<Option<VolumeMove>, Refusal> {
         let epoch = volumes.keys().map(|name| self.next_epoch(name)).fold(self.version, Version::max);
         let (mut from, mut moved) = (None, BTreeMap::new());
@@ -86,7 +105,7 @@ impl Edit<'_> {
             if self.state.move_of(name).is_some() {
                 return Err(Refusal::VolumeMoving(name.clone()));
             }
-            if owner == to {
+            if owner == to && reason == CopyReason::Move {
                 return Err(cannot(format!("it is already on {to}")));
             }
             if from.replace(owner).is_some_and(|other| other != owner) {
@@ -98,9 +117,18 @@ impl Edit<'_> {
                 }
                 copy => copy.map_err(|_| cannot("its name is too long to name a copy after it".to_owned())),
             };
-            let incoming_epoch = copy.map_or(epoch, |copy| copy.epoch);
-            let (incoming, old) = (copy_name(incoming_epoch)?, copy_name(old_epoch)?);
-            moved.insert(name.clone(), MovedVolume { incoming, incoming_epoch, old, old_epoch });
+            let (incoming, incoming_epoch, source) = match copy {
+                // A snapshot is copied instead of renamed, so that it can be used again.
+                Some(copy) if copy.reason.is_snapshot() || reason != CopyReason::Move && copy.node != *to => {
+                    (copy_name(epoch)?, epoch, Some(copy.name.clone()))
+                }
+                Some(copy) => (copy.name.clone(), copy.epoch, None),
+                None => (copy_name(epoch)?, epoch, None),
+            };
+            moved.insert(
+                name.clone(),
+                MovedVolume { incoming, incoming_epoch, old: copy_name(old_epoch)?, old_epoch, source },
+            );
         }
         Ok(from.map(|from| VolumeMove {
             id: self.version,
@@ -114,6 +142,7 @@ impl Edit<'_> {
             stops: 0,
             stopped: BTreeSet::new(),
             is_forced: false,
+            reason,
         }))
     }
 
@@ -187,6 +216,9 @@ impl Edit<'_> {
             self.state.volume_copies.remove(&part.incoming);
             let old = self.new_copy(&moved, name, &part.old, (&moved.from, part.old_epoch), role);
             self.put_copy(VolumeCopy { is_renamed: false, ..old });
+            if !self.state.nodes.contains_key(&moved.from) && moved.reason != CopyReason::Move {
+                self.forget_copies_on(&moved.from);
+            }
         }
         self.put_move(VolumeMove { phase: MovePhase::Switching, ..moved }, |it| format!("now belongs to {}", it.to));
     }
@@ -207,16 +239,15 @@ impl Edit<'_> {
         (node, epoch): (&NodeId, Version),
         role: CopyRole,
     ) -> VolumeCopy {
-        let (name, of, node, keep) = (name.clone(), of.clone(), node.clone(), moved.options.keep_old);
-        VolumeCopy { name, of, node, epoch, role, since: self.at, moved_by: moved.id, keep, is_renamed: true }
+        let copy = VolumeCopy::new(name.clone(), of.clone(), node.clone(), epoch, self.at);
+        VolumeCopy { role, moved_by: moved.id, keep: moved.options.keep_old, reason: moved.reason, ..copy }
     }
 
     /// Stores the move, and emits an event for each volume, whose name `news` follows.
     fn put_move(&mut self, moved: VolumeMove, news: impl FnOnce(&VolumeMove) -> String) {
         let news = news(&moved);
         for name in moved.volumes.keys() {
-            let stack = self.state.volumes.get(name).and_then(|volume| volume.stack.clone());
-            self.emit_volume(Action::Move, stack.as_ref(), || format!("volume {name} {news}"));
+            self.emit_for_volume(Action::Move, name, format!("volume {name} {news}"));
         }
         self.changed = true;
         let id = moved.id;

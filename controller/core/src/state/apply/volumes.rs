@@ -17,7 +17,7 @@ use roster_model::{
 };
 
 use super::Edit;
-use crate::state::{Hold, MAX_VOLUMES, Service, Volume, command::Refusal};
+use crate::state::{CopyReason, Hold, MAX_VOLUMES, Service, Volume, command::Refusal};
 
 impl Edit<'_> {
     /// Creates or updates the volumes that a stack's Compose file declares.
@@ -40,14 +40,19 @@ impl Edit<'_> {
                 return Err(Refusal::OtherVolume(name.clone()));
             }
             if before.spec.labels != spec.labels {
-                self.put_volume(Volume { spec: spec.clone(), ..Volume::clone(&before) });
+                let spec = VolumeSpec { snapshots: before.spec.snapshots, ..spec.clone() };
+                self.put_volume(Volume { spec, ..Volume::clone(&before) });
+            }
+            // A second stack that mounts the volume does not turn its snapshots off.
+            if spec.snapshots.is_some() || before.stack.as_ref().is_none_or(|owner| *owner == stack.name) {
+                self.set_snapshot_policy(name, spec.snapshots);
             }
         }
         Ok(())
     }
 
-    /// Records the specs of the stack's volume templates in the services that use them, and updates the labels of the
-    /// volumes that were created from them.
+    /// Records the specs of the stack's volume templates in the services that use them, and updates the volumes that
+    /// were created from them.
     pub(super) fn declare_volume_templates(&mut self, stack: &StackSpec) {
         for (name, spec) in &stack.services {
             let Some(service) = self.state.services.get(&ServiceId::new(stack.name.clone(), name.clone())) else {
@@ -63,12 +68,15 @@ impl Edit<'_> {
             }
         }
         for (template, spec) in stack.volumes.iter().filter(|(name, _)| name.is_template()) {
-            let is_outdated = |it: &&Arc<Volume>| {
-                template.matches(&it.name) && it.stack.as_ref() == Some(&stack.name) && it.spec.labels != spec.labels
+            let is_outdated = |volume: &&Arc<Volume>| {
+                template.matches(&volume.name)
+                    && volume.stack.as_ref() == Some(&stack.name)
+                    && (volume.spec.labels != spec.labels || volume.spec.snapshots != spec.snapshots)
             };
             for volume in self.state.volumes.values().filter(is_outdated).cloned().collect::<Vec<_>>() {
-                let spec = VolumeSpec { labels: spec.labels.clone(), ..volume.spec.clone() };
-                self.put_volume(Volume { spec, ..Volume::clone(&volume) });
+                let labelled = VolumeSpec { labels: spec.labels.clone(), ..volume.spec.clone() };
+                self.put_volume(Volume { spec: labelled, ..Volume::clone(&volume) });
+                self.set_snapshot_policy(&volume.name, spec.snapshots);
             }
         }
     }
@@ -136,7 +144,13 @@ impl Edit<'_> {
                 format!("volume {name} cannot be made, {MAX_VOLUMES} are allowed: `rctl volume prune` removes some");
             return Err(Refusal::Limit(text));
         }
-        if let Some(copy) = self.state.volume_copies.get(name) {
+        // Data that was set aside may be mounted under its new name, which makes it a volume.
+        if let Some(copy) = self.state.volume_copies.remove(name)
+            && !(matches!(copy.reason, CopyReason::Import | CopyReason::Abandoned)
+                && copy.is_renamed
+                && copy.is_restorable()
+                && self.state.move_of(&copy.of).is_none())
+        {
             return Err(Refusal::IsCopy { copy: name.clone(), of: copy.of.clone() });
         }
         self.put_new_volume(name, spec, stack);
@@ -154,6 +168,7 @@ impl Edit<'_> {
             epoch: self.state.tracks_data().then(|| self.next_epoch(name)),
             per_node: BTreeSet::new(),
             kept_for: BTreeSet::new(),
+            missed_snapshots: None,
         });
         self.emit_volume(Action::Create, stack, || format!("volume {name} is created"));
     }
@@ -251,17 +266,8 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// An epoch later than every on-disk mark for this name. An adopted mark may be from another cluster, whose log was
-    /// longer.
     pub(super) fn next_epoch(&self, name: &VolumeName) -> Version {
-        let current = self.state.volumes.get(name).and_then(|volume| volume.epoch);
-        let current = current
-            .or_else(|| Some(self.state.anonymous_volume(name)?.record.epoch))
-            .map(|epoch| Version(epoch.0.saturating_add(1)));
-        let abandoned =
-            self.state.abandoned.iter().filter(|((_, other), _)| other == name).map(|(_, version)| *version);
-        let copies = self.state.copies_of(name).map(|copy| Version(copy.epoch.0.saturating_add(1)));
-        abandoned.chain(current).chain(copies).fold(self.version, Version::max)
+        self.state.unused_epoch(name).max(self.version)
     }
 
     pub(super) fn abandon(&mut self, volume: &Volume, node: &NodeId, before: Version) {
@@ -374,6 +380,12 @@ impl Edit<'_> {
                 self.refresh_assignments(&volume.name, node);
             }
         }
+    }
+
+    /// Emits an event of the volume's stack.
+    pub(super) fn emit_for_volume(&mut self, action: Action, volume: &VolumeName, message: String) {
+        let stack = self.state.volumes.get(volume).and_then(|volume| volume.stack.clone());
+        self.emit_volume(action, stack.as_ref(), || message);
     }
 
     pub(super) fn emit_volume(&mut self, action: Action, stack: Option<&StackName>, message: impl FnOnce() -> String) {

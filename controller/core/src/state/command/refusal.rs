@@ -195,6 +195,10 @@ pub enum Refusal {
     MoveStepTooLate,
     #[error("{copy} is a copy of volume {of}: `rctl volume revert {copy}` uses it, and `rctl volume export` reads it")]
     IsCopy { copy: VolumeName, of: VolumeName },
+    #[error("{0} already exists: choose another name, or delete it with `rctl volume rm {0}`")]
+    SnapshotExists(VolumeName),
+    #[error("a volume or its snapshot was moved, reverted or removed meanwhile")]
+    SnapshotOutdated,
     #[error("{0}")]
     Limit(String),
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
-use roster_controller_core::state::{ClusterState, MovePhase, MoveStep, command::Command};
+use roster_controller_core::state::{ClusterState, CopyReason, MovePhase, MoveStep, command::Command};
 use roster_model::{
     id::{NodeId, Version, VolumeName},
     spec::{Mount, ServiceSpec},
@@ -26,6 +26,7 @@ enum Step {
     Begin { node: usize },
     Advance(Option<MoveStep>),
     Revert,
+    Snapshot,
     ScaleShards { replicas: u32 },
 }
 
@@ -38,7 +39,8 @@ fn step() -> impl Strategy<Value = Step> {
         9 => Just(Step::Advance(None)),
         1 => Just(Step::Advance(Some(MoveStep::Resume { reason: String::new() }))),
         1 => Just(Step::Advance(Some(MoveStep::Abort { reason: String::new() }))),
-        1 => Just(Step::Revert),
+        2 => Just(Step::Revert),
+        4 => Just(Step::Snapshot),
         1 => (0..3_u32).prop_map(|replicas| Step::ScaleShards { replicas }),
     ]
 }
@@ -102,6 +104,7 @@ proptest! {
                 Step::Begin { node } => _ = world.begin_move(&names[volume], Some(NODES[node])),
                 Step::Advance(step) => _ = world.advance_move(&names[volume], step),
                 Step::Revert => _ = world.begin_revert(&names[volume]),
+                Step::Snapshot => _ = world.advance_snapshot(&names[volume], CopyReason::Schedule, None),
                 Step::ScaleShards { replicas } => {
                     world.apply(Command::Scale { replicas: [(service_id("shards"), replicas)].into() });
                 }

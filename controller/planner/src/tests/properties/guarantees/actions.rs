@@ -8,7 +8,7 @@ use std::{
 
 use proptest::{prelude::*, sample::select};
 use roster_controller_core::state::{
-    MoveStep, Service,
+    CopyReason, MoveStep, Service, VolumeCopy,
     command::{Command, ContainerChange, FaultEnd, Findings, Outcome, RolloutAction},
     settings::Settings,
 };
@@ -128,6 +128,12 @@ pub(super) enum VolumeAction {
     Move,
     Cancel,
     Revert,
+    /// Begins a snapshot, which completes at once or with the next such action.
+    Snapshot {
+        completes: bool,
+    },
+    /// A node reports data that was set aside.
+    FindCopy,
     DiscardCopies,
     Remove,
     Import,
@@ -176,7 +182,20 @@ pub(super) fn action() -> impl Strategy<Value = Action> {
     ];
     let for_volume = prop_oneof![
         Just(V::Move),
-        select(&[V::Cancel, V::Revert, V::DiscardCopies, V::Remove, V::Import, V::Adopt, V::Survey][..])
+        any::<bool>().prop_map(|completes| V::Snapshot { completes }),
+        select(
+            &[
+                V::Cancel,
+                V::Revert,
+                V::Revert,
+                V::FindCopy,
+                V::DiscardCopies,
+                V::Remove,
+                V::Import,
+                V::Adopt,
+                V::Survey
+            ][..]
+        )
     ];
     prop_oneof![
         6 => (service(), select(&App::ALL[..]), policy).prop_map(|(service, app, policy)| Action::Apply { service, app, policy }),
@@ -484,6 +503,20 @@ fn on_volume(Simulation { world, hosts, .. }: &mut Simulation, volume: VolumeNam
         VolumeAction::Move => _ = world.begin_move(&volume, None),
         VolumeAction::Cancel => _ = world.advance_move(&volume, Some(MoveStep::Abort { reason: String::new() })),
         VolumeAction::Revert => _ = world.begin_revert(&volume),
+        VolumeAction::Snapshot { completes } => {
+            let before = world.state.automatic_snapshots(&volume).len();
+            for _ in 0..=u8::from(completes) {
+                world.advance_snapshot(&volume, CopyReason::Schedule, None);
+            }
+            assert!((before.min(2)..=3).contains(&world.state.automatic_snapshots(&volume).len()));
+        }
+        VolumeAction::FindCopy => {
+            let Some(node) = hosts.data.get(&volume).cloned() else { return };
+            let (name, epoch) = (format!("{volume}-replaced-1").parse().unwrap(), world.state.unused_epoch(&volume));
+            let copy =
+                VolumeCopy { reason: CopyReason::Import, ..VolumeCopy::new(name, volume, node, epoch, world.now) };
+            world.apply(Command::RecordCopies { copies: vec![copy] });
+        }
         VolumeAction::DiscardCopies => {
             let copies = world.state.copies_of(&volume).map(|copy| copy.name.clone()).collect();
             world.apply(Command::DiscardCopies { copies, expired: false });

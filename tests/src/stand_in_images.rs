@@ -5,7 +5,7 @@ use std::{
     process::Command,
 };
 
-use roster_tests::{cluster::repository, drive::Rctl, lab::cluster::TestCluster};
+use crate::{cluster::repository, drive::Rctl, lab::cluster::TestCluster};
 
 /// Loads the named images, which are built once per checkout: `nginx` (`nginx:1`), `python` (`python:3`), `redis`
 /// (`redis:7`), `etcd` (as in `deploy/examples/etcd.yaml`) and `postgres` (`postgres:15`).
@@ -16,7 +16,7 @@ use roster_tests::{cluster::repository, drive::Rctl, lab::cluster::TestCluster};
 /// empty, which requires `POSTGRES_PASSWORD_FILE`. `POSTGRES_USER` and `POSTGRES_DB` are optional. It then runs
 /// `/docker-entrypoint-initdb.d/*.sql`.
 #[track_caller]
-pub(crate) fn load(cluster: &TestCluster, names: &[&str]) {
+pub fn load(cluster: &TestCluster, names: &[&str]) {
     let directory = repository().join("target/guestbook");
     fs::create_dir_all(&directory).expect("the target directory is writable");
     // Tests run in parallel processes, which must not write the same archive at the same time.

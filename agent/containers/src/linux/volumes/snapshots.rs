@@ -1,0 +1,69 @@
+//! The directories of a snapshot. It is stored like the copy of a move, and has a mark only while it is complete.
+//!
+//! A volume's file `snapshot` has the epoch of its last snapshot. If a later one exists, the disk has been reverted.
+
+use std::{fs, io, thread, time::Duration};
+
+use roster_model::id::{Version, VolumeName};
+use roster_util::atomic::{self, Durability};
+
+use super::{VolumeError, VolumeMoves, Volumes, failed, mark::Mark, mounts_of};
+
+const LAST_SNAPSHOT: &str = "snapshot";
+/// How often, and at what interval, a volume is checked for a container that is just starting with it.
+const START_CHECKS: u32 = 250;
+const START_INTERVAL: Duration = Duration::from_millis(20);
+
+impl VolumeMoves {
+    /// Zero if there was none.
+    pub fn last_snapshot(&self, name: &VolumeName) -> Result<Version, VolumeError> {
+        let path = self.0.home(name).join(LAST_SNAPSHOT);
+        let epoch = match fs::read(&path) {
+            Ok(bytes) => serde_json::from_slice(&bytes).map_err(io::Error::from),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Version(0)),
+            Err(error) => Err(error),
+        };
+        epoch.map_err(failed(format!("read {}", path.display())))
+    }
+
+    pub fn record_snapshot(&self, name: &VolumeName, epoch: Version) -> Result<(), VolumeError> {
+        let path = self.0.home(name).join(LAST_SNAPSHOT);
+        let written = atomic::write(&path, epoch.0.to_string().as_bytes(), 0o666, Durability::PowerCut);
+        written.map_err(failed(format!("write {}", path.display())))
+    }
+
+    /// Gives the directory of an expired snapshot to a new one, unless it is gone or is still being read or written.
+    pub fn reuse(&self, expired: &VolumeName, copy: &VolumeName) -> Result<(), VolumeError> {
+        let (from, to) = (self.0.home(expired), self.0.home(copy));
+        if !from.exists() || to.exists() || self.0.exporting.is_in_use(expired) || self.0.is_importing(expired) {
+            return Ok(());
+        }
+        Mark::remove(&from).and_then(|()| fs::rename(&from, to)).map_err(failed(format!("rename {expired} to {copy}")))
+    }
+}
+
+impl Volumes {
+    /// Runs `work` while no container can start with the volumes, and no import can change them. `None` if one of those
+    /// is in progress and does not end soon.
+    pub(in crate::linux) fn without_new_writers<T>(&self, names: &[VolumeName], work: impl FnOnce() -> T) -> Option<T> {
+        let locks: Vec<_> = names.iter().map(|name| self.imports.changing.of(name)).collect();
+        for _ in 0..START_CHECKS {
+            let guards: Vec<_> = locks.iter().map(|lock| lock.lock()).collect();
+            if !names.iter().any(|name| self.imports.mounting.is_in_use(name) || self.is_importing(name)) {
+                return Some(work());
+            }
+            drop(guards);
+            thread::sleep(START_INTERVAL);
+        }
+        None
+    }
+
+    pub(in crate::linux) fn are_writable_by(&self, names: &[VolumeName], processes: &[i32]) -> io::Result<bool> {
+        for name in names {
+            if mounts_of::is_writable_by(&self.home(name).join("data"), processes)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}

@@ -1,0 +1,62 @@
+//! What the node of a volume does for a snapshot, beyond sending it as in a move.
+
+use std::time::Duration;
+
+use roster_agent_containers::linux::{LinuxRuntime, PauseError, SnapshotPause};
+use roster_model::id::{Version, VolumeName};
+use roster_proto::wire::{self, volume_answer::Answer};
+use roster_sync::{Pass, Sender, SyncError};
+use roster_util::task::blocking;
+
+use super::volume_messages::{Answers, identified_volume, output};
+use crate::session::Failure;
+
+pub(super) async fn inspect(runtime: &LinuxRuntime, place: wire::VolumePlace, answers: Answers) -> Result<(), Failure> {
+    let (moves, (name, identity)) = (runtime.volume_moves(), identified_volume(place)?);
+    let content = blocking(move || {
+        let data = moves.source(&name, identity)?;
+        Ok::<_, Failure>(wire::VolumeContent {
+            bytes: roster_sync::disk_usage(&data)?,
+            fingerprint: roster_sync::fingerprint(&data)?,
+            last_snapshot: moves.last_snapshot(&name)?.0,
+        })
+    });
+    // The leader may have gone.
+    _ = answers.send(output(Answer::Content(content.await?))).await;
+    Ok(())
+}
+
+/// Runs the final pass while the writers are frozen, and returns for how long they were. Blocks.
+pub(super) fn final_pass(
+    runtime: &LinuxRuntime,
+    sender: &mut Sender,
+    volumes: &[VolumeName],
+    order: wire::SnapshotOrder,
+) -> Result<Duration, Failure> {
+    let mut pause = Some(runtime.pause_writers(volumes.to_vec(), Duration::from_millis(order.max_pause_ms))?);
+    let mut paused = Ok(Duration::ZERO);
+    let mut thaw = || {
+        if let Some(result) = pause.take().map(SnapshotPause::end) {
+            paused = result;
+        }
+        // This error keeps the receiver from marking its copies as complete.
+        if paused.is_ok() { Ok(()) } else { Err(SyncError::Cancelled) }
+    };
+    let passed = sender.pass_with(Pass::Final { verify: false }, &mut thaw).and(thaw());
+    // The pause's error comes first, because a pass also fails when a writer runs again too early.
+    let paused = paused?;
+    passed?;
+    for name in volumes {
+        runtime.volume_moves().record_snapshot(name, Version(order.epoch))?;
+    }
+    Ok(paused)
+}
+
+impl From<PauseError> for Failure {
+    fn from(error: PauseError) -> Self {
+        match error {
+            PauseError::TooLong(_) | PauseError::Fault(_) => Self::Precondition(error.to_string()),
+            _ => Self::Unavailable(error.to_string()),
+        }
+    }
+}

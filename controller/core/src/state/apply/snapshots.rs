@@ -1,0 +1,187 @@
+//! The steps of a snapshot, and the expiry of earlier ones.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use roster_model::{
+    event::Action,
+    id::{NodeId, Version, VolumeName},
+    report::CopyRole,
+    spec::SnapshotPolicy,
+    time::Timestamp,
+};
+
+use super::Edit;
+use crate::state::{CopyReason, MAX_REVISIONS, MissedSnapshots, SnapshotStep, Volume, VolumeCopy, command::Refusal};
+
+impl Edit<'_> {
+    pub(super) fn advance_snapshot(&mut self, step: &SnapshotStep) -> Result<(), Refusal> {
+        match step {
+            SnapshotStep::Begin { volumes, node, reason, label } => {
+                self.begin_snapshot(volumes, node, *reason, label.as_deref())?
+            }
+            SnapshotStep::Complete { copies, revision } => self.complete_snapshot(copies, *revision)?,
+            SnapshotStep::Abort { copies } => {
+                for name in copies {
+                    if let Some(copy) = self.state.volume_copies.get(name).cloned()
+                        && copy.role == CopyRole::Incoming
+                    {
+                        self.expire_snapshot(&copy);
+                    }
+                }
+            }
+            SnapshotStep::Miss { volume, cause } => self.miss_snapshot(volume, cause),
+            SnapshotStep::KeepAll { volume } => self.keep_snapshots(volume),
+        }
+        Ok(())
+    }
+
+    fn begin_snapshot(
+        &mut self,
+        volumes: &BTreeSet<VolumeName>,
+        node: &NodeId,
+        reason: CopyReason,
+        label: Option<&str>,
+    ) -> Result<(), Refusal> {
+        self.refuse_more_copies()?;
+        if !self.state.nodes.contains_key(node) {
+            return Err(Refusal::NoSuchNode(node.clone()));
+        }
+        let epoch = volumes.iter().map(|name| self.next_epoch(name)).fold(self.version, Version::max);
+        for volume in volumes {
+            self.state.owner_of(volume)?;
+            if self.state.move_of(volume).is_some() {
+                return Err(Refusal::VolumeMoving(volume.clone()));
+            }
+            let Ok(name) = volume.snapshot(label.unwrap_or(&epoch.to_string())) else {
+                return Err(Refusal::Limit(format!("the name {volume} is too long to name a snapshot after it")));
+            };
+            if self.state.volume_copies.contains_key(&name) || self.state.volumes.contains_key(&name) {
+                return Err(Refusal::SnapshotExists(name));
+            }
+            let copy = VolumeCopy::new(name, volume.clone(), node.clone(), epoch, self.at);
+            self.put_copy(VolumeCopy {
+                role: CopyRole::Incoming,
+                moved_by: self.version,
+                reason,
+                group: volumes.clone(),
+                ..copy
+            });
+        }
+        Ok(())
+    }
+
+    fn complete_snapshot(
+        &mut self,
+        copies: &BTreeMap<VolumeName, Option<String>>,
+        revision: Option<Timestamp>,
+    ) -> Result<(), Refusal> {
+        // A new snapshot has taken over their directories.
+        if let Some(first) = copies.keys().find_map(|name| self.state.volume_copies.get(name)).cloned()
+            && first.role == CopyRole::Incoming
+        {
+            self.discard_expired_snapshots(&first.of);
+        }
+        for (name, fingerprint) in copies {
+            let mut copy = VolumeCopy::clone(self.state.volume_copies.get(name).ok_or(Refusal::SnapshotOutdated)?);
+            if !self.state.is_current_snapshot(&copy) {
+                return Err(Refusal::SnapshotOutdated);
+            }
+            let volume = copy.of.clone();
+            if copy.role == CopyRole::Incoming {
+                self.emit_for_volume(
+                    Action::Create,
+                    &volume,
+                    format!("volume {volume} has the snapshot {name} on {}", copy.node),
+                );
+            }
+            (copy.since, copy.fingerprint) = (self.at, fingerprint.clone());
+            if copy.reason == CopyReason::Manual {
+                self.put_copy(VolumeCopy { role: CopyRole::Kept, ..copy });
+                continue;
+            }
+            if let Some(revision) = revision {
+                self.assign_revision(&mut copy, revision);
+            }
+            let keep = copy.group.iter().filter_map(|member| Some(self.state.snapshot_policy(member)?.keep)).max();
+            self.put_copy(VolumeCopy { role: CopyRole::Automatic, ..copy });
+            for surplus in self.state.surplus_snapshots(&volume, keep.unwrap_or(SnapshotPolicy::DEFAULT_KEEP)) {
+                self.expire_snapshot(&surplus);
+            }
+            if let Some(record) = self.state.volumes.get(&volume).filter(|record| record.missed_snapshots.is_some()) {
+                self.put_volume(Volume { missed_snapshots: None, ..Volume::clone(record) });
+            }
+        }
+        Ok(())
+    }
+
+    /// An earlier snapshot has the revision too if the change that followed it was refused.
+    fn assign_revision(&mut self, copy: &mut VolumeCopy, revision: Timestamp) {
+        let earlier = self.state.copies_of(&copy.of).find(|other| other.revisions.contains(&revision)).cloned();
+        if let Some(mut earlier) = earlier.map(Arc::unwrap_or_clone) {
+            earlier.revisions.remove(&revision);
+            self.put_copy(earlier);
+        }
+        if copy.revisions.len() >= MAX_REVISIONS {
+            copy.revisions.pop_first();
+        }
+        copy.revisions.insert(revision);
+    }
+
+    /// One directory stays for the next scheduled snapshot. A manual one's name must become free again.
+    fn expire_snapshot(&mut self, copy: &VolumeCopy) {
+        let is_scheduled = copy.group.iter().any(|member| self.state.snapshot_policy(member).is_some());
+        if is_scheduled && copy.reason != CopyReason::Manual {
+            let earlier: Vec<_> = self.state.copies_of(&copy.of).map(|other| other.name.clone()).collect();
+            for name in &earlier {
+                self.change_copy_role(name, CopyRole::Expired, CopyRole::Discarded);
+            }
+            self.change_copy_role(&copy.name, copy.role, CopyRole::Expired);
+        } else {
+            self.change_copy_role(&copy.name, copy.role, CopyRole::Discarded);
+        }
+    }
+
+    fn miss_snapshot(&mut self, name: &VolumeName, cause: &str) {
+        let Some(volume) = self.state.volumes.get(name).filter(|volume| volume.spec.snapshots.is_some()) else {
+            return;
+        };
+        let count = volume.missed_snapshots.as_ref().map_or(1, |missed| missed.count.saturating_add(1));
+        let missed_snapshots = Some(MissedSnapshots { count, cause: cause.to_owned() });
+        self.put_volume(Volume { missed_snapshots, ..Volume::clone(volume) });
+        if count == MissedSnapshots::WARNING_COUNT {
+            self.emit_for_volume(Action::Warn, name, format!("volume {name} has missed {count} snapshots: {cause}"));
+        }
+    }
+
+    fn keep_snapshots(&mut self, volume: &VolumeName) {
+        let Some(newest) = self.state.automatic_snapshots(volume).first().map(|copy| copy.name.clone()) else { return };
+        self.change_old_copies(volume, CopyRole::Kept);
+        let message = format!(
+            "volume {volume} has older data than its last snapshot, as after its VM was reverted. Its snapshots are kept: \
+             `rctl volume revert {newest}` returns to the last"
+        );
+        self.emit_for_volume(Action::Warn, volume, message);
+    }
+
+    /// Existing snapshots stay when the policy is removed.
+    pub(super) fn set_snapshot_policy(&mut self, name: &VolumeName, policy: Option<SnapshotPolicy>) {
+        let Some(volume) = self.state.volumes.get(name).filter(|volume| volume.spec.snapshots != policy) else {
+            return;
+        };
+        let mut next = Volume { missed_snapshots: None, ..Volume::clone(volume) };
+        next.spec.snapshots = policy;
+        self.put_volume(next);
+        if policy.is_none() {
+            self.discard_expired_snapshots(name);
+        }
+    }
+
+    pub(super) fn discard_expired_snapshots(&mut self, volume: &VolumeName) {
+        for copy in self.state.volume_copies.clone().values().filter(|copy| copy.group.contains(volume)) {
+            self.change_copy_role(&copy.name, CopyRole::Expired, CopyRole::Discarded);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Copies: the one record of a volume's data that is not in use, from a snapshot, a move, a revert or an import.
+
+use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
+
+use roster_model::{
+    id::{NodeId, Version, VolumeName},
+    report::CopyRole,
+    time::Timestamp,
+};
+use serde::{Deserialize, Serialize};
+
+use super::ClusterState;
+
+/// Users abandon the volumes of a lost node one by one, but that node renames them all within this time of its return.
+const ABANDONED_TOGETHER: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeCopy {
+    pub name: VolumeName,
+    pub of: VolumeName,
+    pub node: NodeId,
+    /// The epoch of its mark.
+    pub epoch: Version,
+    pub role: CopyRole,
+    pub since: Timestamp,
+    /// The version of the move or snapshot that created it. Unlike `since`, it orders copies whatever the clocks do.
+    pub moved_by: Version,
+    /// How long the volume's services must be up before an old copy is deleted.
+    pub keep: Duration,
+    /// False while its directory may still have the volume's name.
+    pub is_renamed: bool,
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub reason: CopyReason,
+    /// For a snapshot: all volumes that were copied together.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub group: BTreeSet<VolumeName>,
+    /// For a snapshot: the volume's fingerprint from just before it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<String>,
+    /// For a snapshot: the revisions that ended with this data. Their times identify them, because numbers begin again
+    /// when a stack is removed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub revisions: BTreeSet<Timestamp>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CopyReason {
+    /// Releases before 0.5.0 also record a revert in this way.
+    #[default]
+    Move,
+    Revert,
+    Import,
+    /// The volume has continued with other data, usually because this copy's node was lost.
+    Abandoned,
+    Schedule,
+    BeforeRevision(u32),
+    Manual,
+    /// A snapshot whose record was lost with the cluster's state.
+    Found,
+}
+
+impl CopyReason {
+    pub fn is_snapshot(self) -> bool {
+        matches!(self, Self::Schedule | Self::BeforeRevision(_) | Self::Manual | Self::Found)
+    }
+}
+
+impl fmt::Display for CopyReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Move => f.write_str("left by a move"),
+            Self::Revert => f.write_str("replaced by a revert"),
+            Self::Import => f.write_str("replaced by an import"),
+            Self::Abandoned => f.write_str("abandoned on its node"),
+            Self::Schedule => f.write_str("scheduled snapshot"),
+            Self::BeforeRevision(number) => write!(f, "snapshot before revision {number}"),
+            Self::Manual => f.write_str("manual snapshot"),
+            Self::Found => f.write_str("snapshot found on its node"),
+        }
+    }
+}
+
+impl VolumeCopy {
+    /// A copy that is kept until a user removes it.
+    pub fn new(name: VolumeName, volume: VolumeName, node: NodeId, epoch: Version, since: Timestamp) -> Self {
+        Self {
+            name,
+            of: volume,
+            node,
+            epoch,
+            role: CopyRole::Kept,
+            since,
+            moved_by: epoch,
+            keep: Duration::ZERO,
+            is_renamed: true,
+            reason: CopyReason::default(),
+            group: BTreeSet::new(),
+            fingerprint: None,
+            revisions: BTreeSet::new(),
+        }
+    }
+
+    pub fn is_restorable(&self) -> bool {
+        self.role.is_restorable()
+    }
+
+    /// Greater for a newer copy. Snapshots that were found together differ only in their epochs.
+    pub fn order(&self) -> (Version, Version) {
+        (self.moved_by, self.epoch)
+    }
+
+    /// Whether both have their data from the same moment.
+    pub fn is_sibling(&self, other: &Self) -> bool {
+        let is_simultaneous = match self.reason {
+            CopyReason::Abandoned => {
+                self.since.since(other.since).max(other.since.since(self.since)) <= ABANDONED_TOGETHER
+            }
+            // Imports are independent of each other, even if they were recorded together.
+            CopyReason::Import => self.name == other.name,
+            CopyReason::Move | CopyReason::Revert => self.moved_by == other.moved_by,
+            _ => self.order() == other.order(),
+        };
+        is_simultaneous && self.node == other.node && self.reason == other.reason
+    }
+}
+
+impl ClusterState {
+    pub fn copies_of<'a>(&'a self, volume: &VolumeName) -> impl Iterator<Item = &'a Arc<VolumeCopy>> {
+        self.volume_copies.values().filter(move |copy| copy.of == *volume)
+    }
+
+    /// The first epoch after every on-disk mark for this name. An adopted mark may be from another cluster, whose log
+    /// was longer.
+    pub fn unused_epoch(&self, name: &VolumeName) -> Version {
+        let current = self.volumes.get(name).and_then(|volume| volume.epoch);
+        let current = current.or_else(|| Some(self.anonymous_volume(name)?.record.epoch));
+        let used = self.copies_of(name).map(|copy| copy.epoch).chain(current);
+        let abandoned = self.abandoned.iter().filter(|((_, other), _)| other == name).map(|(_, version)| *version);
+        used.map(|epoch| Version(epoch.0.saturating_add(1))).chain(abandoned).fold(Version(0), Version::max)
+    }
+}

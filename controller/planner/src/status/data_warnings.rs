@@ -1,0 +1,28 @@
+//! What a service's users should know about its volumes, although its replicas are up.
+
+use roster_controller_core::state::{ClusterState, CopyReason, MissedSnapshots, Service};
+use roster_model::collect::CollectBTree;
+
+pub(super) fn data_warnings(state: &ClusterState, service: &Service) -> Vec<String> {
+    let spec = &service.spec.task;
+    let distinct_slots = if spec.has_volume_templates() { usize::MAX } else { 1 };
+    let slots = state.slots_of(&service.id).take(distinct_slots);
+    let mut warnings = Vec::new();
+    for name in slots.flat_map(|slot| spec.volumes_in(slot)).collect_set() {
+        let Some(volume) = state.volumes.get(&name) else { continue };
+        if let Some(MissedSnapshots { count, cause }) = &volume.missed_snapshots
+            && *count >= MissedSnapshots::WARNING_COUNT
+        {
+            warnings.push(format!("volume {name} has missed {count} snapshots: {cause}"));
+        }
+        for copy in state.copies_of(&name) {
+            if copy.reason == CopyReason::Abandoned && copy.is_renamed && copy.is_restorable() {
+                warnings.push(format!(
+                    "{} has data that volume {name} may lack: export it, revert to it, or run `rctl volume rm {}`",
+                    copy.node, copy.name
+                ));
+            }
+        }
+    }
+    warnings
+}

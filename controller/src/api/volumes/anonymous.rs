@@ -1,0 +1,103 @@
+//! What the API does so that a replica never starts without its anonymous volumes' data unannounced.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use futures::future::join_all;
+use roster_controller_core::state::{
+    ClusterState,
+    command::{Command, Findings},
+};
+use roster_model::{
+    cause::Cause,
+    collect::CollectBTree,
+    feature::Feature,
+    id::{NodeId, VolumeName},
+    report::ServicePlan,
+};
+use roster_proto::wire;
+use tonic::Status;
+
+use crate::{
+    api::Api,
+    cluster::{Cluster, Requester},
+    dispatch::broker::Broker,
+    survey,
+};
+
+/// Lets the replicas that wait for these anonymous volumes start empty. Returns the volumes that were waited for.
+pub(super) async fn abandon_missing(
+    api: &Api,
+    requester: &Requester,
+    names: &BTreeSet<VolumeName>,
+) -> Result<BTreeSet<VolumeName>, Status> {
+    let (mut missing, mut tasks) = (BTreeSet::new(), BTreeSet::new());
+    for task in api.cluster.read().tasks.values().filter(|task| !task.status.state.is_terminal()) {
+        if let Some(Cause::VolumeMissing { volume, .. }) = &task.status.cause
+            && names.contains(volume)
+        {
+            missing.insert(volume.clone());
+            tasks.insert(task.id.clone());
+        }
+    }
+    if !missing.is_empty() {
+        forget(&api.cluster, &missing).await?;
+        api.cluster.change_for(requester.without_id(), Command::Restart { services: BTreeSet::new(), tasks }).await?;
+    }
+    Ok(missing)
+}
+
+/// Records that the user has given up these volumes' data. A node's report that it is gone is not enough.
+pub(super) async fn forget(cluster: &Cluster, names: &BTreeSet<VolumeName>) -> Result<(), Status> {
+    let (state, mut written) = (cluster.read(), Vec::new());
+    for name in names {
+        if let Some(node) = state.anonymous_volume(name).and_then(|volume| volume.node)
+            && state.node_is_ready(node)
+        {
+            written.push((node.clone(), name.clone(), None));
+        }
+    }
+    if !written.is_empty() {
+        cluster.change(Command::NoteFindings { found: Findings { written, ..Findings::default() } }).await?;
+    }
+    Ok(())
+}
+
+/// Warns if a service that was removed and is created again starts away from the anonymous volumes that it has left.
+pub(in crate::api) async fn warn_of_earlier_data(
+    broker: &Arc<Broker>,
+    state: &ClusterState,
+    plan: &mut wire::StackPlan,
+) {
+    let mut created = Vec::new();
+    for service in plan.services.iter_mut().filter(|service| service.action() == wire::service_plan::Action::Create) {
+        created.extend(ServicePlan::try_from(service.clone()).map(|parsed| (parsed, &mut service.warnings)));
+    }
+    if created.is_empty() || state.nodes.len() < 2 {
+        return;
+    }
+    let list = async |node: NodeId| {
+        Some(survey::listed(&node, survey::ask_briefly(broker, &node, survey::listing([], false)).await?))
+    };
+    let nodes = survey::ready(state).into_iter().filter(|node| state.node_knows(node, Feature::WrittenVolumes));
+    let mut found: Vec<_> = join_all(nodes.map(list)).await.into_iter().flatten().flatten().collect();
+    found.retain(|volume| volume.name.is_of_replica());
+    for (ServicePlan { service, slots, .. }, warnings) in created {
+        for slot in slots {
+            let prefix = VolumeName::prefix_of_replica(&service, &slot.slot);
+            let nodes = found
+                .iter()
+                .filter(|volume| volume.name.as_str().starts_with(&prefix))
+                .map(|volume| &volume.node)
+                .collect_set();
+            if let (Some(from), Some(to)) = (nodes.first(), &slot.node)
+                && !nodes.contains(to)
+            {
+                warnings.push(format!(
+                    "{}.{} starts on {to} without the anonymous volumes that it has left on {from}; `rctl ps` will show \
+                     how to return to their data",
+                    service.name, slot.slot
+                ));
+            }
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Makes the records of copies match the nodes' disks. Agents set data aside themselves, in an import or when they
+//! learn that it was abandoned, and a new or restored cluster does not know the copies of its predecessor.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::future::join_all;
+use roster_controller_core::{
+    protocol::SNAPSHOTS,
+    state::{ClusterState, CopyReason, VolumeCopy, command::Command},
+};
+use roster_model::{
+    collect::CollectBTree,
+    feature::Feature,
+    id::{NodeId, Version, VolumeName},
+    report::NodeVolume,
+    time::Timestamp,
+};
+use tokio::time::{sleep, timeout};
+
+use super::{Stopped, volume_transfer::Failure, whenever_leading};
+use crate::{cluster::Cluster, dispatch::broker::Broker, survey};
+
+/// State changes come in bursts, and one check per burst is enough.
+const CHECK_INTERVAL: Duration = Duration::from_millis(300);
+/// A node whose disk hangs must not delay the others for long.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Agents shorten a volume's name to this length in the name of its replaced or abandoned data.
+const SHORTENED_NAME: usize = 64;
+
+/// Runs whenever this controller is the leader, until the store stops.
+pub async fn run(cluster: Cluster, broker: Arc<Broker>) {
+    whenever_leading(&cluster, || lead(&cluster, &broker)).await;
+}
+
+/// Searches each node when it becomes Ready, when a move to it ends, and when changes to the state were lost.
+async fn lead(cluster: &Cluster, broker: &Arc<Broker>) -> Result<(), Stopped> {
+    let (mut states, mut searched) = (cluster.watch(), BTreeMap::new());
+    loop {
+        let state = states.borrow_and_update().clone();
+        searched.retain(|node, _| can_search(&state, node));
+        let mut due = Vec::new();
+        for node in state.nodes.values().filter(|node| can_search(&state, &node.id)) {
+            let last_move = state.volume_moves.values().rfind(|moved| moved.to == node.id && !moved.is_active());
+            let trigger =
+                (node.since, last_move.map(|moved| moved.id), state.lost_changes.warning(cluster.now()).is_some());
+            if searched.insert(node.id.clone(), trigger) != Some(trigger) {
+                due.push(&node.id);
+            }
+        }
+        let searches: Vec<_> = due.iter().map(|node| search(cluster, broker, node, None)).collect();
+        for (result, node) in join_all(searches).await.into_iter().zip(due) {
+            if let Err(error) = result {
+                tracing::debug!(%node, %error, "cannot look for copies of volumes; trying again");
+                searched.remove(node);
+                states.mark_changed();
+            }
+        }
+        sleep(CHECK_INTERVAL).await;
+        states.changed().await.map_err(|_| Stopped)?;
+    }
+}
+
+fn can_search(state: &ClusterState, node: &NodeId) -> bool {
+    state.controllers_support(SNAPSHOTS) && state.node_is_ready(node) && state.node_knows(node, Feature::Snapshots)
+}
+
+/// Records the node's unknown copies, and forgets those that it lacks. `newest` has just been set aside.
+pub(crate) async fn search(
+    cluster: &Cluster,
+    broker: &Arc<Broker>,
+    node: &NodeId,
+    newest: Option<&str>,
+) -> Result<(), Failure> {
+    let before = cluster.read();
+    if !can_search(&before, node) {
+        return Ok(());
+    }
+    let Ok(answers) = timeout(RESPONSE_TIMEOUT, survey::ask(broker, node, survey::listing([], false))).await else {
+        return Err(Failure::Transient(format!("node {node} does not respond")));
+    };
+    let (listed, after) = (survey::listed(node, answers?), cluster.read());
+    // The list may be older or newer than a record that has changed meanwhile.
+    let is_stable = |copy: &VolumeCopy| {
+        before.volume_copies.get(&copy.name) == after.volume_copies.get(&copy.name)
+            && before.move_of(&copy.of).or(after.move_of(&copy.of)).is_none()
+    };
+    let mut copies = unrecorded(&after, &listed, newest, cluster.now());
+    copies.retain(is_stable);
+    if !copies.is_empty() {
+        cluster.change(Command::RecordCopies { copies }).await?;
+    }
+    let mut gone = BTreeSet::new();
+    for copy in
+        after.volume_copies.values().filter(|copy| copy.node == *node && copy.is_renamed && copy.is_restorable())
+    {
+        if is_stable(copy) && listed.iter().all(|found| found.name != copy.name) {
+            tracing::warn!(%node, copy = %copy.name, "a copy of a volume is no longer on its node");
+            gone.insert(copy.name.clone());
+        }
+    }
+    if !gone.is_empty() {
+        cluster.change(Command::NoteCopies { renamed: BTreeSet::new(), gone }).await?;
+    }
+    Ok(())
+}
+
+fn unrecorded(state: &ClusterState, listed: &[NodeVolume], newest: Option<&str>, now: Timestamp) -> Vec<VolumeCopy> {
+    let mut copies = Vec::new();
+    for NodeVolume { name, node, epoch, marked, .. } in listed {
+        if state.volumes.contains_key(name) || state.volume_copies.contains_key(name) {
+            continue;
+        }
+        let Some((stem, reason, number)) = parse_name(name.as_str()) else { continue };
+        let Some(volume) = volume_with_stem(state, stem) else { continue };
+        let epoch = match (epoch, reason) {
+            (Some(epoch), _) => *epoch,
+            // It gets its mark when it is reverted to.
+            (None, CopyReason::Import | CopyReason::Abandoned) => state.unused_epoch(&volume),
+            // A transfer writes the mark last, so this one is incomplete.
+            (None, _) => continue,
+        };
+        let (moved_by, since) = match (reason, marked.unwrap_or(now).min(now)) {
+            _ if newest == Some(name.as_str()) => (Version(u64::MAX), now),
+            (CopyReason::Import, since) => (Version(0), since),
+            (CopyReason::Abandoned, since) => (Version(number), since),
+            (_, since) => (epoch, since),
+        };
+        copies.push(VolumeCopy {
+            reason,
+            moved_by,
+            ..VolumeCopy::new(name.clone(), volume, node.clone(), epoch, since)
+        });
+    }
+    let all = copies.clone();
+    for copy in copies.iter_mut().filter(|copy| copy.reason.is_snapshot()) {
+        copy.group = all.iter().filter(|other| other.is_sibling(copy)).map(|other| other.of.clone()).collect_set();
+    }
+    copies
+}
+
+/// Splits a directory's name into its volume's part, the reason that it states, and its number.
+fn parse_name(name: &str) -> Option<(&str, CopyReason, u64)> {
+    if let Some((stem, _)) = name.rsplit_once(".snapshot-") {
+        return Some((stem, CopyReason::Found, 0));
+    }
+    let (rest, number) = name.rsplit_once('-')?;
+    for (suffix, reason) in
+        [(".copy", CopyReason::Move), ("-replaced", CopyReason::Import), ("-abandoned", CopyReason::Abandoned)]
+    {
+        if let Some(stem) = rest.strip_suffix(suffix) {
+            return Some((stem, reason, number.parse().ok()?));
+        }
+    }
+    None
+}
+
+/// The volume need not exist yet.
+fn volume_with_stem(state: &ClusterState, stem: &str) -> Option<VolumeName> {
+    let name = VolumeName::new(stem).ok()?;
+    if state.volumes.contains_key(&name) {
+        return Some(name);
+    }
+    if let Some(Ok(anonymous)) = stem.strip_prefix("anonymous").map(VolumeName::new)
+        && anonymous.possible_owners().next().is_some()
+    {
+        return Some(anonymous);
+    }
+    let mut longer =
+        state.volumes.keys().filter(|other| stem.len() == SHORTENED_NAME && other.as_str().starts_with(stem));
+    match (longer.next(), longer.next()) {
+        (Some(only), None) => Some(only.clone()),
+        _ => Some(name),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_complete_copies_are_recorded() {
+        let directories = [
+            ("data", Some(1)),
+            ("data-abandoned-9", Some(1)),
+            ("data-replaced-1700000000", None),
+            ("data-replaced-by-hand", None),
+            ("data.copy-4", Some(4)),
+            ("data.copy-5", None),
+            ("data.snapshot-7", None),
+            ("anonymous_shop_db.1_00ff.snapshot-friday", Some(6)),
+        ];
+        let listed = directories.map(|(name, epoch)| NodeVolume {
+            name: name.parse().unwrap(),
+            node: "a".parse().unwrap(),
+            path: String::new(),
+            bytes: None,
+            epoch: epoch.map(Version),
+            marked: None,
+            mount_points: Vec::new(),
+            labels: BTreeMap::new(),
+        });
+        let copies = unrecorded(&ClusterState::default(), &listed, None, Timestamp(1));
+        let found: Vec<_> = copies.iter().map(|copy| (copy.of.as_str(), copy.reason)).collect();
+        let expected = [
+            ("data", CopyReason::Abandoned),
+            ("data", CopyReason::Import),
+            ("data", CopyReason::Move),
+            ("_shop_db.1_00ff", CopyReason::Found),
+        ];
+        assert_eq!(found, expected);
+    }
+}

@@ -1,0 +1,202 @@
+//! One attempt at a snapshot: inspects the volumes, and copies them unless they are unchanged.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use roster_controller_core::state::{ClusterState, CopyReason, SnapshotStep, VolumeCopy, command::Refusal};
+use roster_model::{
+    collect::CollectBTree,
+    feature::Feature,
+    id::{NodeId, Version, VolumeName},
+    report::CopyRole,
+    spec::SnapshotPolicy,
+};
+use roster_proto::wire::{self, volume_answer::Answer, volume_request::Request};
+
+use super::{GroupLock, SnapshotRequest, Snapshots, incoming, schedule};
+use crate::{
+    leader::{
+        found_copies, volume_copies,
+        volume_transfer::{self, Failure, Transfer},
+    },
+    survey,
+};
+
+pub(super) struct Attempt<'a> {
+    snapshots: &'a Snapshots,
+    request: &'a SnapshotRequest,
+    lock: &'a GroupLock<'a>,
+    owner: NodeId,
+    sources: BTreeMap<&'a VolumeName, Source>,
+}
+
+struct Source {
+    place: wire::VolumePlace,
+    content: wire::VolumeContent,
+}
+
+impl<'a> Attempt<'a> {
+    pub(super) async fn inspect(
+        snapshots: &'a Snapshots,
+        request: &'a SnapshotRequest,
+        lock: &'a GroupLock<'a>,
+    ) -> Result<Self, Failure> {
+        let state = snapshots.cluster.read();
+        let owner = state.owner_of(&request.volume)?.0.clone();
+        if !state.node_is_ready(&owner) {
+            return Err(Failure::Permanent(format!("its node {owner} is unreachable")));
+        }
+        if !state.node_knows(&owner, Feature::Snapshots) {
+            return Err(Failure::Permanent(format!("the agent of {owner} is too old for snapshots; upgrade it")));
+        }
+        let mut sources = BTreeMap::new();
+        for name in &lock.volumes {
+            if state.move_of(name).is_some() {
+                return Err(Refusal::VolumeMoving(name.clone()).into());
+            }
+            let (_, epoch) = state.owner_of(name)?;
+            let place = volume_transfer::source(&state, name, &owner, epoch);
+            let Some(Answer::Content(content)) =
+                survey::ask(&snapshots.broker, &owner, Request::InspectContent(place.clone())).await?.pop()
+            else {
+                return Err(volume_transfer::unexpected(&owner));
+            };
+            let last_known = epoch.max(Version(content.last_snapshot));
+            if state.automatic_snapshots(name).iter().any(|copy| copy.epoch > last_known) {
+                snapshots.step(SnapshotStep::KeepAll { volume: name.clone() }).await?;
+            }
+            sources.insert(name, Source { place, content });
+        }
+        Ok(Self { snapshots, request, lock, owner, sources })
+    }
+
+    pub(super) async fn run(&self) -> Result<wire::SnapshotResponse, Failure> {
+        let Snapshots { cluster, broker, .. } = self.snapshots;
+        let mut failure =
+            Failure::Permanent("no other node can store it: they are Down, or need an upgrade".to_owned());
+        for node in schedule::targets(&cluster.read(), &self.request.volume, &self.owner, self.request.reason) {
+            // The node may have lost the last snapshot, or have an unrecorded one that must not be overwritten.
+            if let Err(error) = found_copies::search(cluster, broker, &node, None).await {
+                failure = error;
+                continue;
+            }
+            if let Some(copies) = self.unchanged_snapshot(&cluster.read(), &node) {
+                return self.complete(&copies, &node, None).await;
+            }
+            let copies = self.begin(&node).await?;
+            match self.while_valid(&copies, self.connect(&copies, &node)).await {
+                Ok(transfer) => {
+                    let paused_ms = self.while_valid(&copies, copy(transfer)).await?;
+                    return self.complete(&copies, &node, Some(paused_ms)).await;
+                }
+                Err(error) => failure = error,
+            }
+            self.snapshots.abort_incoming(self.lock).await?;
+            volume_copies::settle(cluster, broker, |copy| self.sources.contains_key(&copy.of)).await;
+        }
+        Err(failure)
+    }
+
+    /// The last snapshot's copies, if they are on the node and still have the present data.
+    fn unchanged_snapshot(&self, state: &ClusterState, node: &NodeId) -> Option<Vec<Arc<VolumeCopy>>> {
+        if self.request.reason == CopyReason::Manual {
+            return None;
+        }
+        let mut copies: Vec<Arc<VolumeCopy>> = Vec::new();
+        for (name, source) in &self.sources {
+            let copy = *state.automatic_snapshots(name).first()?;
+            let is_unchanged = copy.fingerprint.is_some() && copy.fingerprint == source.content.fingerprint;
+            let is_usable = copy.node == *node && state.is_current_snapshot(copy);
+            if !is_unchanged || !is_usable || copies.iter().any(|other| !other.is_sibling(copy)) {
+                return None;
+            }
+            copies.push(Arc::clone(copy));
+        }
+        Some(copies)
+    }
+
+    async fn begin(&self, node: &NodeId) -> Result<Vec<Arc<VolumeCopy>>, Failure> {
+        let (volumes, SnapshotRequest { reason, label, .. }) = (self.lock.volumes.clone(), self.request);
+        self.snapshots
+            .step(SnapshotStep::Begin { volumes, node: node.clone(), reason: *reason, label: label.clone() })
+            .await?;
+        let state = self.snapshots.cluster.read();
+        let copies: Vec<_> = incoming(&state).filter(|copy| self.sources.contains_key(&copy.of)).cloned().collect();
+        if copies.len() == self.sources.len() { Ok(copies) } else { Err(Refusal::SnapshotOutdated.into()) }
+    }
+
+    async fn connect(&self, copies: &[Arc<VolumeCopy>], node: &NodeId) -> Result<Transfer, Failure> {
+        let state = self.snapshots.cluster.read();
+        let mut send = wire::SendVolumes::default();
+        let mut receive = wire::ReceiveVolumes { is_snapshot: true, ..Default::default() };
+        for copy in copies {
+            let Source { place, content } = &self.sources[&copy.of];
+            send.volumes.push(place.clone());
+            receive.copies.push(copy.name.to_string());
+            receive.bytes += content.bytes;
+            receive.epoch = copy.epoch.0;
+            if let Some(expired) =
+                state.copies_of(&copy.of).find(|other| other.role == CopyRole::Expired && other.node == *node)
+            {
+                receive.reused.insert(copy.name.to_string(), expired.name.to_string());
+            }
+        }
+        let shortest = self.sources.keys().filter_map(|name| Some(state.snapshot_policy(name)?.max_pause)).min();
+        let max_pause = self.request.max_pause.or(shortest).unwrap_or(SnapshotPolicy::DEFAULT_MAX_PAUSE);
+        let max_pause_ms = u64::try_from(max_pause.as_millis()).unwrap_or(u64::MAX);
+        send.snapshot = Some(wire::SnapshotOrder { epoch: receive.epoch, max_pause_ms });
+        let mut transfer = Transfer::open(&self.snapshots.broker, &state, [&self.owner, node], send, receive).await?;
+        transfer.await_connection().await?;
+        Ok(transfer)
+    }
+
+    /// Ends `work` if a node is lost, or a volume is moved, reverted or removed: a snapshot delays none of those.
+    async fn while_valid<T>(
+        &self,
+        copies: &[Arc<VolumeCopy>],
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let (mut states, mut work) = (self.snapshots.cluster.watch(), std::pin::pin!(work));
+        loop {
+            let state = states.borrow_and_update().clone();
+            for copy in copies {
+                if let Some(node) = [&self.owner, &copy.node].into_iter().find(|node| !state.node_is_ready(node)) {
+                    return Err(Failure::Transient(format!("node {node} is unreachable")));
+                }
+                if !state.volume_copies.get(&copy.name).is_some_and(|copy| state.is_current_snapshot(copy)) {
+                    return Err(Refusal::SnapshotOutdated.into());
+                }
+            }
+            tokio::select! {
+                result = &mut work => return result,
+                Ok(()) = states.changed() => {}
+            }
+        }
+    }
+
+    async fn complete(
+        &self,
+        copies: &[Arc<VolumeCopy>],
+        node: &NodeId,
+        paused_ms: Option<u64>,
+    ) -> Result<wire::SnapshotResponse, Failure> {
+        let fingerprints =
+            copies.iter().map(|copy| (copy.name.clone(), self.sources[&copy.of].content.fingerprint.clone()));
+        self.snapshots
+            .step(SnapshotStep::Complete { copies: fingerprints.collect_map(), revision: self.request.revision })
+            .await?;
+        Ok(wire::SnapshotResponse {
+            snapshots: copies.iter().map(|copy| (copy.of.to_string(), copy.name.to_string())).collect_map(),
+            node: node.to_string(),
+            paused_ms,
+            is_local: *node == self.owner,
+        })
+    }
+}
+
+/// Returns the milliseconds for which the writers were frozen.
+async fn copy(mut transfer: Transfer) -> Result<u64, Failure> {
+    while !transfer.live_pass(drop).await? {}
+    let mut paused_ms = 0;
+    transfer.final_pass(|progress| paused_ms = progress.paused_ms).await?;
+    Ok(paused_ms)
+}

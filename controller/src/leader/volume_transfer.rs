@@ -1,0 +1,151 @@
+//! One connection that copies volumes, between two nodes or within one. Dropping it ends the transfer on both.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use roster_controller_core::state::{ClusterState, command::Refusal};
+use roster_model::{
+    assignment::VolumeIdentity,
+    id::{NodeId, Version, VolumeName},
+};
+use roster_proto::wire::{self, failure::Kind, volume_answer::Answer as Reply, volume_request::Request};
+use roster_util::error::chain;
+use tokio::time::Instant;
+
+use crate::{
+    cluster::ChangeError,
+    dispatch::{
+        broker::{Answer, AskError, Broker, Part, Upload},
+        peer_addresses,
+    },
+    survey::{place, request},
+};
+
+/// The final pass follows one that is this short, is not a third shorter than the one before, or is the last.
+const SHORT_PASS: Duration = Duration::from_secs(1);
+const MAX_LIVE_PASSES: u32 = 5;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error("{0}")]
+    Transient(String),
+    #[error("{0}")]
+    Permanent(String),
+}
+
+impl From<AskError> for Failure {
+    fn from(error: AskError) -> Self {
+        match error {
+            AskError::Failed { kind, .. } if kind != Kind::Unavailable => Self::Permanent(error.to_string()),
+            AskError::NoSession(node) | AskError::Lost(node) => Self::Transient(format!("node {node} is unreachable")),
+            _ => Self::Transient(error.to_string()),
+        }
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::CannotMove { why, .. } => Self::Permanent(why),
+            other => Self::Permanent(other.to_string()),
+        }
+    }
+}
+
+impl From<ChangeError> for Failure {
+    fn from(error: ChangeError) -> Self {
+        Self::Transient(chain(&error))
+    }
+}
+
+/// Describes a volume or a copy, whose mark has `epoch`, to the node that sends it.
+pub(super) fn source(state: &ClusterState, name: &VolumeName, node: &NodeId, epoch: Version) -> wire::VolumePlace {
+    let mut place = place(state, name, node);
+    // An anonymous volume may get its mark only now.
+    let filled = !name.is_of_replica() || state.requires_anonymous_data(name, node);
+    place.identity.get_or_insert(VolumeIdentity { epoch, filled, abandoned_before: None }.into());
+    place
+}
+
+pub(super) struct Transfer {
+    sender: Answer,
+    pass_requests: Upload,
+    /// The receiver's errors arrive through the sender.
+    _receiver: Option<Answer>,
+    passes: u32,
+    last_pass: Duration,
+}
+
+impl Transfer {
+    /// Fills in how the nodes find each other, and sends them their orders.
+    pub(super) async fn open(
+        broker: &Arc<Broker>,
+        state: &ClusterState,
+        [from, to]: [&NodeId; 2],
+        mut send: wire::SendVolumes,
+        mut receive: wire::ReceiveVolumes,
+    ) -> Result<Self, Failure> {
+        let mut receiver = None;
+        if from == to {
+            send.local = Some(receive);
+        } else {
+            let ticket = format!("{:032x}", rand::random::<u128>());
+            (receive.node, receive.ticket) = (from.to_string(), ticket.clone());
+            let receiver = receiver.insert(broker.ask(to, request(Request::Receive(receive))).await?);
+            let port = match next(receiver).await? {
+                Some(Reply::Port(port)) => u16::try_from(port).ok(),
+                _ => None,
+            };
+            send.addresses = peer_addresses(state, to, port.ok_or_else(|| unexpected(to))?);
+            (send.node, send.ticket) = (to.to_string(), ticket);
+        }
+        let (sender, pass_requests) = broker.ask_with_upload(from, request(Request::Send(send))).await?;
+        Ok(Self { sender, pass_requests, _receiver: receiver, passes: 0, last_pass: Duration::MAX })
+    }
+
+    pub(super) async fn await_connection(&mut self) -> Result<(), AskError> {
+        next(&mut self.sender).await.map(drop)
+    }
+
+    /// Returns whether it is time for the final pass, because another live one would not shorten it.
+    pub(super) async fn live_pass(&mut self, on_progress: impl FnMut(wire::SendProgress)) -> Result<bool, Failure> {
+        let began = Instant::now();
+        // If the sender has ended, its response gives the reason.
+        _ = self.pass_requests.send(Bytes::from_static(b"pass")).await;
+        self.passes += 1;
+        await_pass(&mut self.sender, self.passes, on_progress).await?;
+        let previous = std::mem::replace(&mut self.last_pass, began.elapsed());
+        Ok(self.last_pass < SHORT_PASS || self.last_pass > previous / 3 * 2 || self.passes >= MAX_LIVE_PASSES)
+    }
+
+    /// Returns once the receiver has the final data on disk.
+    pub(super) async fn final_pass(mut self, on_progress: impl FnMut(wire::SendProgress)) -> Result<(), Failure> {
+        _ = self.pass_requests.finish().await;
+        await_pass(&mut self.sender, self.passes + 1, on_progress).await
+    }
+}
+
+async fn await_pass(
+    sender: &mut Answer,
+    number: u32,
+    mut on_progress: impl FnMut(wire::SendProgress),
+) -> Result<(), Failure> {
+    while let Some(Reply::Progress(progress)) = next(sender).await? {
+        on_progress(progress);
+        if progress.passes >= number {
+            return Ok(());
+        }
+    }
+    Err(unexpected(sender.node()))
+}
+
+async fn next(answer: &mut Answer) -> Result<Option<Reply>, AskError> {
+    Ok(match answer.next().await.transpose()? {
+        Some(Part::Volume(part)) => part.answer,
+        _ => None,
+    })
+}
+
+pub(super) fn unexpected(node: &NodeId) -> Failure {
+    Failure::Permanent(format!("node {node} sent an unexpected response"))
+}

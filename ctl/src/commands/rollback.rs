@@ -1,0 +1,103 @@
+//! `rollback`: applies an earlier revision of a stack, and with `--data` first returns its volumes to that time.
+
+use roster_client::{
+    Client, ConnectOptions, all,
+    apply::{Wanted, request_plan},
+    force, lookup,
+};
+use roster_model::{
+    collect::CollectBTree,
+    report::{ServiceAction, ServiceView},
+};
+use roster_proto::wire;
+
+use super::{apply, confirm, unknown, volume::revert, write_out};
+use crate::{
+    cli::Rollback,
+    error::{Error, Outcome},
+    render::notice,
+};
+
+pub(super) async fn run(args: Rollback, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let mut earlier = wire::EarlierStack { stack: args.stack.clone(), revision: args.revision.unwrap_or_default() };
+    let (mut volumes, mut reverts) = (roster_client::volumes(options).await?, Vec::new());
+    if args.data {
+        let found = volumes
+            .revision_snapshots(earlier.clone())
+            .await
+            .map_err(|status| unknown(status, "take snapshots"))?
+            .into_inner();
+        earlier.revision = found.revision;
+        for snapshot in found.snapshots {
+            reverts.push(revert::plan(&mut volumes, snapshot).await?);
+        }
+        for name in found.other_volumes {
+            notice::warn(&format!("volume {name} has no snapshot from that revision, and keeps its present data"));
+        }
+    }
+    let (revision, wanted) = (earlier.revision, Wanted::Earlier(earlier));
+    let effects: String = reverts.iter().map(|planned| revert::effect(planned) + "\n").collect();
+    if args.dry_run {
+        let plan = request_plan(client, &wanted, args.prune).await?;
+        apply::warn_of_rollback(&plan);
+        write_out(&(effects + &apply::plan_text(&plan, args.reveal)))?;
+        return Ok(if plan.changes_anything() || args.data { Outcome::Changes } else { Outcome::Done });
+    }
+    if args.data {
+        // This also shows that the revision can be applied, before anything stops.
+        for service in request_plan(client, &wanted, args.prune).await?.services {
+            if service.action == ServiceAction::NotInFile {
+                notice::warn(&format!("{} is not in revision {revision}, and stays stopped", service.service));
+            }
+        }
+        confirm(&args.sure, &format!("{effects}Stack {} stops, and starts again as revision {revision}.", args.stack))?;
+        let reverted = tokio::select! {
+            reverted = stop_and_revert(&args.stack, &reverts, options) => reverted,
+            Ok(()) = tokio::signal::ctrl_c() => Ok(Outcome::Detached),
+        };
+        if !matches!(reverted, Ok(Outcome::Done)) {
+            notice::note(&format!(
+                "stack {0} may be stopped; `rctl rollback --data {0} {revision}` continues",
+                args.stack
+            ));
+            return reverted;
+        }
+    }
+    let reveal = (!args.quiet).then_some(args.reveal);
+    // A revert has already kept the data that it replaced.
+    let snapshot_client = (!args.data && !args.no_snapshot).then_some(volumes);
+    let (version, plan) =
+        apply::plan_and_apply(client, &wanted, args.prune, reveal, snapshot_client, async |_| {}).await?;
+    let services = plan.services.iter().map(|service| service.service.clone()).collect_set();
+    force::updates(
+        args.force.force,
+        services,
+        options,
+        apply::converged(client, (version, plan), args.waiting, args.quiet),
+    )
+    .await
+}
+
+/// The whole stack stops first, so that no version of its code meets the data of another.
+async fn stop_and_revert(
+    stack: &str,
+    reverts: &[wire::VolumeMove],
+    options: &ConnectOptions,
+) -> Result<Outcome, Error> {
+    let (containers, client) = roster_client::containers(options).await?;
+    let request =
+        wire::ListServicesRequest { filter: Some(lookup::by_stack(Some(stack.to_owned()))), containers: false };
+    let mut services: Vec<ServiceView> = all(roster_client::services(&client, request).await?.services)?;
+    services.retain(|view| view.one_off.is_none() && !view.removing);
+    roster_client::stop::in_order(containers, client, &services, None, |view| {
+        anstream::eprintln!("stopped {}", view.id)
+    })
+    .await?;
+    let mut volumes = roster_client::volumes(options).await?;
+    for planned in reverts {
+        if revert::execute(&mut volumes, planned).await? == Outcome::Detached {
+            return Ok(Outcome::Detached);
+        }
+    }
+    Ok(Outcome::Done)
+}

@@ -1,0 +1,12 @@
+services:
+  db:
+    image: redis
+    x-snapshots: 1h
+    volumes: [{type: volume, source: typo, target: /data, x-snapshots: 1h}]
+volumes:
+  typo: {x-snapshot: 1h}
+  word: {x-snapshots: true}
+  zero: {x-snapshots: 0s}
+  endless: {x-snapshots: {keep: 3}}
+  none: {x-snapshots: {every: 1h, keep: 0}}
+  outside: {external: true, x-snapshots: 1h}

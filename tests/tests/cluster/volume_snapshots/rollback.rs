@@ -1,0 +1,56 @@
+//! `rollback --data` after a migration.
+
+use std::fs;
+
+use roster_tests::{drive::Rctl, lab::cluster::TestCluster};
+
+use super::{assert_refused, until_copied};
+
+/// The migration appends its version to the schema. Every program records its version and the schema that it has seen.
+const SPEC: &str = "name: shop
+x-common: &common
+  image: roster-hello
+  init: true
+  network_mode: none
+  volumes: ['data:/data', {type: bind, source: SHARED, target: /shared, x-pin: false}]
+services:
+  migrate:
+    <<: *common
+    restart: 'no'
+    command: [sh, -c, 'grep -q VERSION /data/schema || printf VERSION >> /data/schema; echo VERSION:$$(cat /data/schema) >> /shared/seen']
+  db:
+    <<: *common
+    depends_on: {migrate: {condition: service_completed_successfully}}
+    command: [sh, -c, 'echo VERSION:$$(cat /data/schema) >> /shared/seen; test VERSION = v1 && exec sleep inf']
+volumes: {data: {x-snapshots: {every: 1h, keep: 1}}}
+";
+
+#[test]
+#[ignore = "needs root"]
+fn old_code_never_meets_the_new_schema_even_after_several_failed_repairs() {
+    let (cluster, shared) = (TestCluster::up(2, 1), tempfile::tempdir().unwrap());
+    let spec = |version| SPEC.replace("VERSION", version).replace("SHARED", &shared.path().to_string_lossy());
+    let seen = shared.path().join("seen");
+    cluster.apply(&spec("v1"));
+    cluster.ok(&["exec", "db", "sh", "-c", "echo last > /data/rows"]);
+    for version in ["v2", "v3", "v4"] {
+        cluster.ok(&["apply", "--detach", &cluster.spec(&spec(version)).to_string_lossy()]);
+        roster_tests::wait::until("the migration, and then the new version", || {
+            let text = fs::read_to_string(&seen).unwrap();
+            if text.matches(&format!("{version}:")).count() > 2 { Ok(()) } else { Err(text) }
+        });
+    }
+    assert_refused(&cluster, &["rollback", "--data", "shop"], "(snapshot before revision 2), which is");
+    assert_eq!(cluster.rctl(&["rollback", "--data", "--dry-run", "shop"]).code, 2);
+    cluster.ok(&["rollback", "--data", "--yes", "--settle=1s", "shop"]);
+    assert_eq!(cluster.ok(&["exec", "db", "cat", "/data/rows", "/data/schema"]), "last\nv1");
+    for line in fs::read_to_string(&seen).unwrap().lines() {
+        let (code, schema) = line.split_once(':').unwrap();
+        assert_eq!(code == "v1", schema == "v1", "{line}");
+    }
+
+    let replaced = until_copied(&cluster, "replaced by a revert", "v1v2v3v4");
+    let reverted = cluster.rctl(&["volume", "revert", "--yes", &replaced]);
+    assert!(reverted.code == 0 && reverted.stderr.contains("`rctl restart shop/migrate`"), "{reverted:?}");
+    cluster.down();
+}
