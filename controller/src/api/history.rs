@@ -51,9 +51,14 @@ pub(super) fn earlier(state: &ClusterState, earlier: &wire::EarlierStack) -> Res
         number => numbered(&name, &history.revisions, number)?,
     };
     let stack = found.stack().map_err(unreadable)?;
-    let stack = state.again(found, stack).map_err(|file| {
+    let mut stack = state.again(found, stack).map_err(|file| {
         Status::failed_precondition(format!("{file} of revision {} is gone: apply a file that has it", found.number))
     })?;
+    // `x-snapshots` is often added together with the risky change that is now rolled back.
+    for (name, spec) in stack.volumes.iter_mut().filter(|(_, spec)| spec.is_own_directory()) {
+        let mut volumes = state.volumes.values().filter(|volume| name.matches(&volume.name));
+        spec.snapshots = volumes.find_map(|volume| volume.spec.snapshots).or(spec.snapshots);
+    }
     Ok((stack, found.number))
 }
 

@@ -211,9 +211,9 @@ fn identities(state: &ClusterState) -> BTreeMap<NodeId, BTreeMap<VolumeName, Vol
         (node, name, VolumeIdentity { epoch: *version, filled: false, abandoned_before: Some(*version) })
     });
     // During a revert on one node, the present data is about to become a copy, and must not be renamed as abandoned.
-    let at_rest =
+    let not_reverting =
         state.volumes.values().filter(|volume| state.move_of(&volume.name).is_none_or(|moved| moved.from != moved.to));
-    let recorded = at_rest.flat_map(|volume| {
+    let recorded = not_reverting.flat_map(|volume| {
         volume.all_nodes().into_iter().filter_map(|node| Some((node, &volume.name, state.identity(volume, node)?)))
     });
     let mut all: BTreeMap<NodeId, BTreeMap<VolumeName, VolumeIdentity>> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! Takes snapshots, on schedule and on request. An attempt that fails or loses its leader is void, and changes no
+//! Takes snapshots, on schedule and on request. An attempt that fails or loses its leader is discarded, and changes no
 //! complete snapshot.
 
 mod attempt;
@@ -30,7 +30,7 @@ use crate::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits the load on disks and links when many volumes are due at once.
 const MAX_SCHEDULED: usize = 4;
-/// A requested snapshot is tried this often, because a container that restarts during the last pass voids it.
+/// A requested snapshot is tried this often, because a container that restarts during the last pass makes it fail.
 const ATTEMPTS: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 

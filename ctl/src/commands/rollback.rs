@@ -78,7 +78,7 @@ pub(super) async fn run(args: Rollback, client: &mut Client, options: &ConnectOp
     .await
 }
 
-/// The whole stack stops first, so that no version of its code meets the data of another.
+/// The whole stack stops first, so that no version of its code runs against the data of another.
 async fn stop_and_revert(
     stack: &str,
     reverts: &[wire::VolumeMove],

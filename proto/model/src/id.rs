@@ -247,7 +247,7 @@ impl VolumeName {
         Self::new(format!("{}.copy-{epoch}", self.stem_for_copies()))
     }
 
-    /// The name of the volume's snapshot, whose label is its epoch or a user's word. Fails if that is no valid name.
+    /// The name of the volume's snapshot, whose label is its epoch or comes from a user. Fails if that is invalid.
     pub fn snapshot(&self, label: &str) -> Result<Self, InvalidId> {
         Self::new(format!("{}.snapshot-{label}", self.stem_for_copies()))
     }

@@ -219,7 +219,15 @@ fn a_reverted_vm_does_not_replace_a_newer_snapshot() {
         write(&cluster, text);
         until_copied(&cluster, "scheduled", text);
     }
-    let kept = until_copied(&cluster, "scheduled snapshot, kept", "friday");
+    let kept = until_copied(&cluster, "last snapshot before its disk was reverted, kept", "friday");
+    until_prints(&cluster, &["ps"], &kept);
     until_prints(&cluster, &["events"], &format!("`rctl volume revert {kept}`"));
+
+    // Giving up a lost node's data does not delete the snapshots.
+    cluster.ok(&["rm", "shop"]);
+    cluster.stop("h2");
+    cluster.until_nodes("Down", &["h2"]);
+    cluster.ok(&["volume", "rm", "--force", VOLUME]);
+    until_copied(&cluster, "scheduled snapshot, kept", "wednesday");
     cluster.down();
 }

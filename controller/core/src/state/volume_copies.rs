@@ -57,11 +57,13 @@ pub enum CopyReason {
     Manual,
     /// A snapshot whose record was lost with the cluster's state.
     Found,
+    /// The last snapshot before the volume's disk returned to an earlier state.
+    NewerThanVolume,
 }
 
 impl CopyReason {
     pub fn is_snapshot(self) -> bool {
-        matches!(self, Self::Schedule | Self::BeforeRevision(_) | Self::Manual | Self::Found)
+        matches!(self, Self::Schedule | Self::BeforeRevision(_) | Self::Manual | Self::Found | Self::NewerThanVolume)
     }
 }
 
@@ -75,6 +77,7 @@ impl fmt::Display for CopyReason {
             Self::Schedule => f.write_str("scheduled snapshot"),
             Self::BeforeRevision(number) => write!(f, "snapshot before revision {number}"),
             Self::Manual => f.write_str("manual snapshot"),
+            Self::NewerThanVolume => f.write_str("last snapshot before its disk was reverted"),
             Self::Found => f.write_str("snapshot found on its node"),
         }
     }

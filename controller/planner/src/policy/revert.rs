@@ -99,8 +99,8 @@ impl<'a> Revert<'a> {
     ) -> Result<NodeId, Refusal> {
         let group = VolumeGroup::of(state, volume)?;
         // An anonymous volume on a lost node does not hold its replica back.
-        let is_binding = |name: &&VolumeName| !name.is_of_replica() || state.node_is_ready(group.node);
-        if let Some(name) = group.volumes.difference(volumes).find(is_binding) {
+        let pins_replica = |name: &&VolumeName| !name.is_of_replica() || state.node_is_ready(group.node);
+        if let Some(name) = group.volumes.difference(volumes).find(pins_replica) {
             let why = format!(
                 "it is used together with {name}, which has no copy from that time; if that data is lost, abandon it with \
                  `rctl volume rm --force {name}`"
@@ -112,7 +112,7 @@ impl<'a> Revert<'a> {
 
     /// The volumes of the group that are not reverted.
     pub fn other_volumes(&self) -> impl Iterator<Item = &VolumeName> {
-        self.group.volumes.iter().filter(|name| !self.copies.contains_key(name))
+        self.group.volumes.union(&self.group.uncopied).filter(|name| !self.copies.contains_key(name))
     }
 
     pub fn command(&self, options: MoveOptions) -> Command {

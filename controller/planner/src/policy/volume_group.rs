@@ -37,6 +37,8 @@ pub struct VolumeGroup<'a> {
     name: VolumeName,
     pub node: &'a NodeId,
     pub volumes: BTreeSet<VolumeName>,
+    /// The volumes that [`Self::in_place`] has left out.
+    pub uncopied: BTreeSet<VolumeName>,
     members: Vec<Member<'a>>,
 }
 
@@ -64,14 +66,21 @@ impl<'a> VolumeGroup<'a> {
     /// The group for a snapshot, or for a revert on its own node: without the volumes that cannot be copied.
     pub fn in_place(state: &'a ClusterState, name: &VolumeName) -> Result<Self, Refusal> {
         let mut group = Self::find(state, name)?;
-        group.volumes.retain(|name| state.owner_of(name).is_ok());
+        (group.volumes, group.uncopied) = group.volumes.into_iter().partition(|name| state.owner_of(name).is_ok());
         Ok(group)
     }
 
     fn find(state: &'a ClusterState, name: &VolumeName) -> Result<Self, Refusal> {
         let (node, _) = state.owner_of(name)?;
         let mut rest: Vec<Member<'a>> = state.services.values().flat_map(|it| Member::all(state, it)).collect();
-        let mut group = Self { state, name: name.clone(), node, volumes: [name.clone()].into(), members: Vec::new() };
+        let mut group = Self {
+            state,
+            name: name.clone(),
+            node,
+            volumes: [name.clone()].into(),
+            uncopied: BTreeSet::new(),
+            members: Vec::new(),
+        };
         let is_here = |name: &&VolumeName| {
             state.volumes.get(*name).is_some_and(|it| it.nodes.contains_key(node))
                 || state.anonymous_volume(name).is_some_and(|volume| volume.node == Some(node))

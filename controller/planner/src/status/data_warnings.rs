@@ -15,11 +15,25 @@ pub(super) fn data_warnings(state: &ClusterState, service: &Service) -> Vec<Stri
         {
             warnings.push(format!("volume {name} has missed {count} snapshots: {cause}"));
         }
-        for copy in state.copies_of(&name) {
-            if copy.reason == CopyReason::Abandoned && copy.is_renamed && copy.is_restorable() {
+        if volume.spec.snapshots.is_some() {
+            let others = spec.writable_volumes().filter_map(|other| state.volumes.get(other));
+            for other in others.filter(|other| {
+                other.spec.is_local() && other.has_data() && state.owner_of(&other.name).is_err() && other.name != name
+            }) {
                 warnings.push(format!(
-                    "{} has data that volume {name} may lack: export it, revert to it, or run `rctl volume rm {}`",
-                    copy.node, copy.name
+                    "the snapshots of volume {name} lack {}, which has `driver_opts` or a global user",
+                    other.name
+                ));
+            }
+        }
+        for copy in state.copies_of(&name) {
+            if matches!(copy.reason, CopyReason::Abandoned | CopyReason::NewerThanVolume)
+                && copy.is_renamed
+                && copy.is_restorable()
+            {
+                warnings.push(format!(
+                    "{} has data that volume {name} may lack ({}): export it, revert to it, or run `rctl volume rm {}`",
+                    copy.node, copy.reason, copy.name
                 ));
             }
         }

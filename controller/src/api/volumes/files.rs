@@ -129,8 +129,13 @@ pub(super) async fn import(
     };
     let name = VolumeName::new(header.name).map_err(invalid_id)?;
     let lock = import_lock(&name).lock_owned().await;
-    let node = target(cluster, broker, &name, header.node.as_deref(), mode).await?;
     let state = cluster.read();
+    let wanted = header.node.as_deref().map(|node| resolve_node(&state, node)).transpose()?;
+    let node = match import_target::choose(&state, &name, wanted, mode)? {
+        Target::Holder => source(&state, broker, &name, header.node.as_deref()).await?,
+        Target::New(node) => node,
+        Target::ReplacesLostNode(node) => return replace_lost_node(cluster, broker, name, node, archive).await,
+    };
     let mode = if mode == Mode::Add && header.force { Mode::Force } else { mode };
     // Refuse before anything is recorded.
     import_order::for_agent(&state, &name, &node, mode)?;
@@ -154,7 +159,10 @@ pub(super) async fn import(
             drop(lock);
         }
     });
-    let imported = record_and_send(cluster, broker, &name, &node, mode, archive).await;
+    let imported = match record(cluster, &name, &node).await {
+        Ok(()) => send(cluster, broker, &name, &node, mode, archive).await,
+        Err(error) => Err(error),
+    };
     match &imported {
         Ok(_) => _ = succeeded.send(()),
         Err(_) => drop(succeeded),
@@ -226,15 +234,7 @@ async fn undo(
     Ok(())
 }
 
-/// Returns the name of the old content, if that was replaced.
-async fn record_and_send(
-    cluster: &Cluster,
-    broker: &Arc<Broker>,
-    name: &VolumeName,
-    node: &NodeId,
-    mode: Mode,
-    mut archive: Streaming<wire::ImportVolumeRequest>,
-) -> Result<Option<String>, Status> {
+async fn record(cluster: &Cluster, name: &VolumeName, node: &NodeId) -> Result<(), Status> {
     if !name.is_of_replica() {
         let state = cluster.read();
         if !state.volumes.contains_key(name) {
@@ -246,6 +246,18 @@ async fn record_and_send(
         // Before the data is sent, so that replicas wait for it on this node instead of starting empty on another.
         cluster.change(Command::FillVolume { volume: name.clone(), node: node.clone() }).await?;
     }
+    Ok(())
+}
+
+/// Returns the name of the old content, if that was replaced.
+async fn send(
+    cluster: &Cluster,
+    broker: &Arc<Broker>,
+    name: &VolumeName,
+    node: &NodeId,
+    mode: Mode,
+    mut archive: Streaming<wire::ImportVolumeRequest>,
+) -> Result<Option<String>, Status> {
     let asked = request(import_order::for_agent(&cluster.read(), name, node, mode)?);
     let (mut answer, upload) = broker.ask_with_upload(node, asked).await?;
     let sent = async {
@@ -279,25 +291,17 @@ async fn record_and_send(
     Ok(old_content)
 }
 
-/// The node to import the volume to.
-async fn target(
+/// The lost node's data is abandoned only once the whole archive has arrived, so that a failed import changes nothing.
+async fn replace_lost_node(
     cluster: &Cluster,
     broker: &Arc<Broker>,
-    name: &VolumeName,
-    node: Option<&str>,
-    mode: Mode,
-) -> Result<NodeId, Status> {
+    name: VolumeName,
+    node: NodeId,
+    archive: Streaming<wire::ImportVolumeRequest>,
+) -> Result<wire::ImportVolumeResponse, Status> {
+    let old_content = send(cluster, broker, &name, &node, Mode::Replace, archive).await?;
     let state = cluster.read();
-    let wanted = node.map(|node| resolve_node(&state, node)).transpose()?;
-    match import_target::choose(&state, name, wanted, mode)? {
-        Target::Holder => source(&state, broker, name, node).await,
-        Target::New(node) => Ok(node),
-        Target::InsteadOfLost(node) => {
-            let mark = Some(state.unused_epoch(name).max(state.version));
-            cluster
-                .change(Command::AdoptVolume { volume: name.clone(), node: node.clone(), mark, base: state.version })
-                .await?;
-            Ok(node)
-        }
-    }
+    let mark = Some(state.unused_epoch(&name).max(state.version));
+    cluster.change(Command::AdoptVolume { volume: name, node: node.clone(), mark, base: state.version }).await?;
+    Ok(wire::ImportVolumeResponse { node: node.to_string(), old_content })
 }

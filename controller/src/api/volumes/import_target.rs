@@ -17,7 +17,7 @@ pub(super) enum Target {
     /// The volume has no data yet.
     New(NodeId),
     /// The volume's node is lost, so its data is abandoned.
-    InsteadOfLost(NodeId),
+    ReplacesLostNode(NodeId),
 }
 
 pub(super) fn choose(
@@ -40,7 +40,7 @@ pub(super) fn choose(
             )));
         }
         return match node()? {
-            node if state.node_is_ready(&node) => Ok(Target::InsteadOfLost(node)),
+            node if state.node_is_ready(&node) => Ok(Target::ReplacesLostNode(node)),
             node => Err(Status::failed_precondition(format!("node {node} is unreachable: choose another one"))),
         };
     }

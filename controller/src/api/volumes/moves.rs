@@ -16,7 +16,7 @@ use roster_model::{
     collect::CollectBTree,
     feature::Feature,
     id::{NodeId, ServiceId, Slot, Version, VolumeName},
-    task::{Desired, TaskCondition},
+    task::{Desired, Task, TaskCondition},
 };
 use roster_proto::wire::{self, volume_move::Phase, volume_request::Request};
 use tonic::Status;
@@ -145,15 +145,7 @@ async fn revert(
              that a node has under that name"
         )));
     };
-    let revert = checked_revert(state, copy, is_dry_run).map_err(|refusal| match refusal {
-        Refusal::CannotMove { volume, why } => {
-            Status::failed_precondition(format!("volume {volume} cannot be reverted: {why}"))
-        }
-        Refusal::NoSuchVolume(volume) => {
-            Status::not_found(format!("there is no volume {volume} to revert: apply its stack first"))
-        }
-        other => refused(other),
-    })?;
+    let revert = checked_revert(state, copy, is_dry_run).map_err(not_reverted)?;
     let copies = || revert.copies.values().filter_map(|name| state.volume_copies.get(*name));
     if !is_dry_run && matches!(copy.reason, CopyReason::Import | CopyReason::Abandoned) {
         // Such a copy may have no mark yet, and only marked data is renamed.
@@ -185,10 +177,26 @@ async fn revert(
     Ok((described, revert.command(options)))
 }
 
+pub(super) fn not_reverted(refusal: Refusal) -> Status {
+    match refusal {
+        Refusal::CannotMove { volume, why } => {
+            Status::failed_precondition(format!("volume {volume} cannot be reverted: {why}"))
+        }
+        Refusal::NoSuchVolume(volume) => {
+            Status::not_found(format!("there is no volume {volume} to revert: apply its stack first"))
+        }
+        other => refused(other),
+    }
+}
+
 fn checked_revert<'a>(state: &'a ClusterState, copy: &'a VolumeCopy, is_dry_run: bool) -> Result<Revert<'a>, Refusal> {
     let revert = Revert::new(state, copy)?;
-    // A rollback checks its revert before it stops the stack.
-    if let Some(task) = revert.group.awaited_task().filter(|_| !is_dry_run && state.node_is_ready(revert.group.node)) {
+    // A rollback checks its revert before it stops the stack's services.
+    let may_stop_first =
+        |task: &&Arc<Task>| is_dry_run && state.services.get(&task.service).is_some_and(|service| service.is_applied());
+    if let Some(task) =
+        revert.group.awaited_task().filter(|task| !may_stop_first(task) && state.node_is_ready(revert.group.node))
+    {
         return Err(cannot(
             &copy.of,
             format!("{} must exit first; `rctl stop {}` stops it", task.name(), task.service),

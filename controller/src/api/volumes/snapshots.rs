@@ -1,12 +1,13 @@
 //! Checks requests for snapshots, which the leader's [`Snapshots`](crate::leader::snapshots) takes, and finds those of
 //! a revision.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use roster_controller_core::{
     protocol::SNAPSHOTS,
-    state::{CopyReason, command::Refusal},
+    state::{CopyReason, VolumeCopy, command::Refusal},
 };
+use roster_controller_planner::Revert;
 use roster_model::{
     id::{StackName, VolumeName},
     spec::SnapshotPolicy,
@@ -14,6 +15,7 @@ use roster_model::{
 use roster_proto::wire;
 use tonic::Status;
 
+use super::moves::not_reverted;
 use crate::{
     api::{Api, history, refuse_missing_images, version_gate::all_know},
     leader::snapshots::SnapshotRequest,
@@ -83,9 +85,14 @@ pub(super) async fn for_revision(
             continue;
         }
         match state.copies_of(name).find(|copy| copy.is_restorable() && copy.revisions.contains(&began)) {
-            Some(copy) => {
+            Some(marked) => {
+                // If the change that followed that snapshot was refused, the revision has had later ones.
+                let is_later = |copy: &&Arc<VolumeCopy>| {
+                    copy.order() > marked.order() && ended.is_some_and(|ended| copy.since < ended)
+                };
+                let copy = state.automatic_snapshots(name).into_iter().find(is_later).unwrap_or(marked);
                 response.snapshots.push(copy.name.to_string());
-                covered.extend(&copy.group);
+                covered.extend(Revert::new(&state, copy).map_err(not_reverted)?.copies.into_keys());
             }
             None if volume.spec.snapshots.is_none() || ended.is_some_and(|ended| volume.created >= ended) => {
                 response.other_volumes.push(name.to_string())

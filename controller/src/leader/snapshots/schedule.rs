@@ -17,7 +17,7 @@ const RETRY_FACTOR: u32 = 4;
 /// How many nodes one attempt tries.
 const MAX_TARGETS: usize = 3;
 
-/// The volumes in use that have no recent snapshot on a suitable node, those with the oldest first.
+/// The volumes in use that have no recent snapshot of their present data on a suitable node, the oldest first.
 pub(super) fn due(state: &ClusterState, now: Timestamp) -> Vec<&VolumeName> {
     let mut due = Vec::new();
     for (name, volume) in &state.volumes {
@@ -27,8 +27,11 @@ pub(super) fn due(state: &ClusterState, now: Timestamp) -> Vec<&VolumeName> {
             continue;
         }
         let nodes = volume.nodes.keys().next().map(|owner| state.snapshot_nodes(owner)).unwrap_or_default();
-        let last =
-            state.automatic_snapshots(name).into_iter().find(|copy| nodes.contains(&&copy.node)).map(|copy| copy.since);
+        let last = state
+            .automatic_snapshots(name)
+            .into_iter()
+            .find(|copy| nodes.contains(&&copy.node) && state.is_current_snapshot(copy))
+            .map(|copy| copy.since);
         // A time far in the future comes from a wrong clock.
         if last.is_none_or(|last| now.since(last).max(last.since(now)) >= policy.every) {
             due.push((last, name));

@@ -109,8 +109,9 @@ pub(in crate::commands) async fn follow(
             details: format!("{replicas}`rctl volume ls` lists the other copies, including the replaced data."),
         });
     }
+    let copy = ended.old_copies.first().unwrap_or(&name);
     let details = format!(
-        "{replicas}`rctl volume revert {name}` returns to the copy on {0}; after a drain, run `rctl node activate {0}` first.",
+        "{replicas}`rctl volume revert {copy}` returns to the copy on {0}; after a drain, run `rctl node activate {0}` first.",
         ended.from
     );
     Err(Error::NotConverged { summary, details })

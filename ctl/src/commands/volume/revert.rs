@@ -1,4 +1,4 @@
-//! `volume revert`: the one way back to earlier data.
+//! `volume revert`: restores earlier data.
 
 use std::time::Duration;
 

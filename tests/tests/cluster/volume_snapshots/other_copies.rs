@@ -36,6 +36,12 @@ fn an_import_can_be_undone_and_replaces_a_lost_host() {
     cluster.until_nodes("Down", &["h2"]);
     assert_refused(&cluster, &["volume", "import", "--replace", VOLUME, &archive], "`rctl node fence h2`");
     cluster.ok(&["node", "fence", "h2"]);
+    assert_refused(
+        &cluster,
+        &["volume", "import", "--replace", VOLUME, &cluster.spec_file().to_string_lossy()],
+        "archive",
+    );
+    assert_eq!(owner(&cluster, VOLUME), "h2");
     for volume in [VOLUME, "shop_wal"] {
         cluster.ok(&["volume", "import", "--replace", volume, &archive]);
         assert_eq!(owner(&cluster, volume), "h3");

@@ -27,11 +27,11 @@ volumes: {data: {x-snapshots: {every: 1h, keep: 1}}}
 
 #[test]
 #[ignore = "needs root"]
-fn old_code_never_meets_the_new_schema_even_after_several_failed_repairs() {
+fn old_code_never_runs_against_the_new_schema_even_after_several_failed_repairs() {
     let (cluster, shared) = (TestCluster::up(2, 1), tempfile::tempdir().unwrap());
     let spec = |version| SPEC.replace("VERSION", version).replace("SHARED", &shared.path().to_string_lossy());
     let seen = shared.path().join("seen");
-    cluster.apply(&spec("v1"));
+    cluster.apply(&spec("v1").replace("x-snapshots: {every: 1h, keep: 1}", ""));
     cluster.ok(&["exec", "db", "sh", "-c", "echo last > /data/rows"]);
     for version in ["v2", "v3", "v4"] {
         cluster.ok(&["apply", "--detach", &cluster.spec(&spec(version)).to_string_lossy()]);
@@ -48,6 +48,9 @@ fn old_code_never_meets_the_new_schema_even_after_several_failed_repairs() {
         let (code, schema) = line.split_once(':').unwrap();
         assert_eq!(code == "v1", schema == "v1", "{line}");
     }
+
+    // The rollback leaves snapshots on, and a lost host would not bring the migration back.
+    until_copied(&cluster, "scheduled", "v1\0");
 
     let replaced = until_copied(&cluster, "replaced by a revert", "v1v2v3v4");
     let reverted = cluster.rctl(&["volume", "revert", "--yes", &replaced]);

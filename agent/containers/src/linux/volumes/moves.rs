@@ -20,7 +20,7 @@ use crate::linux::disk::private_dir;
 
 /// A copy leaves a twentieth of the disk free for the node's other data, but no more than this.
 const MAX_RESERVE: u64 = 1 << 30;
-/// A snapshot leaves more, because nobody watches it, and the node's volumes must still be able to grow.
+/// A snapshot leaves more, because it runs unattended, and the node's volumes must still be able to grow.
 const SNAPSHOT_RESERVE_FACTOR: u64 = 3;
 
 /// All methods block on disk I/O.

@@ -106,9 +106,17 @@ impl Edit<'_> {
                 self.assign_revision(&mut copy, revision);
             }
             let keep = copy.group.iter().filter_map(|member| Some(self.state.snapshot_policy(member)?.keep)).max();
+            // The snapshot that follows a revert replaces none, because the user may want to try an earlier one next.
+            let follows_revert = self
+                .state
+                .automatic_snapshots(&volume)
+                .first()
+                .is_some_and(|last| !self.state.is_current_snapshot(last));
             self.put_copy(VolumeCopy { role: CopyRole::Automatic, ..copy });
-            for surplus in self.state.surplus_snapshots(&volume, keep.unwrap_or(SnapshotPolicy::DEFAULT_KEEP)) {
-                self.expire_snapshot(&surplus);
+            if !follows_revert {
+                for surplus in self.state.surplus_snapshots(&volume, keep.unwrap_or(SnapshotPolicy::DEFAULT_KEEP)) {
+                    self.expire_snapshot(&surplus);
+                }
             }
             if let Some(record) = self.state.volumes.get(&volume).filter(|record| record.missed_snapshots.is_some()) {
                 self.put_volume(Volume { missed_snapshots: None, ..Volume::clone(record) });
@@ -157,7 +165,11 @@ impl Edit<'_> {
     }
 
     fn keep_snapshots(&mut self, volume: &VolumeName) {
-        let Some(newest) = self.state.automatic_snapshots(volume).first().map(|copy| copy.name.clone()) else { return };
+        let Some(newest) = self.state.automatic_snapshots(volume).into_iter().next().cloned() else { return };
+        for copy in self.state.volume_copies.clone().values().filter(|copy| copy.is_sibling(&newest)) {
+            self.put_copy(VolumeCopy { reason: CopyReason::NewerThanVolume, ..VolumeCopy::clone(copy) });
+        }
+        let newest = &newest.name;
         self.change_old_copies(volume, CopyRole::Kept);
         let message = format!(
             "volume {volume} has older data than its last snapshot, as after its VM was reverted. Its snapshots are kept: \

@@ -293,6 +293,12 @@ impl Edit<'_> {
             self.changed = true;
             let epoch = self.next_epoch(name);
             self.state.volumes.remove(name);
+            if volume.nodes.keys().any(|node| !self.state.node_is_ready(node)) {
+                // The user has given up the data on a lost node, and the snapshots are all that is left.
+                for snapshot in self.state.clone().automatic_snapshots(name) {
+                    self.change_copy_role(&snapshot.name, CopyRole::Automatic, CopyRole::Kept);
+                }
+            }
             self.change_old_copies(name, CopyRole::Discarded);
             // With `force`, any node may have failed to delete the data. Those that did delete it confirm that at once.
             volume.all_nodes().into_iter().for_each(|node| self.abandon(&volume, node, epoch));

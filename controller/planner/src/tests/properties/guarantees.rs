@@ -102,9 +102,40 @@ fn a_single_replica_serves_again_after_each_failed_update() {
 }
 
 #[test]
+fn a_database_runs_again_from_its_snapshot() {
+    for is_host_lost in [false, true] {
+        let mut simulation = Simulation::new();
+        repair(&mut simulation);
+        let volume = "data".parse().unwrap();
+        let owner = NODES.into_iter().find(|node| *node == simulation.hosts.data[&volume].as_str()).unwrap();
+        let snapshot = Action::Volume("data", VolumeAction::Snapshot { completes: true });
+        let mut actions = vec![snapshot; 3];
+        if is_host_lost {
+            actions.extend([NodeAction::PowerOff, NodeAction::Fence].map(|action| Action::Node(owner, action)));
+        }
+        for action in actions.into_iter().chain([Action::Volume("data", VolumeAction::Revert), snapshot]) {
+            perform(&mut simulation, action);
+            simulation.run(100);
+        }
+        let mut containers = simulation.hosts.containers.iter();
+        let database =
+            containers.find(|container| container.service == service_id("db") && container.serves()).unwrap();
+        assert_eq!(database.node.as_str() != owner, is_host_lost);
+        assert_eq!(simulation.world.state.automatic_snapshots(&volume).len(), 3, "the revert has cost a snapshot");
+        perform(&mut simulation, snapshot);
+        assert_eq!(simulation.world.state.automatic_snapshots(&volume).len(), 2);
+    }
+}
+
+#[test]
 fn every_command_has_an_action() {
-    let (mut runner, mut seen) = (TestRunner::deterministic(), BTreeSet::new());
-    for _ in 0..20 {
+    let mut runner = TestRunner::deterministic();
+    // The error for an unknown variant lists all variants.
+    let error = Command::deserialize(StrDeserializer::<Error>::new("")).unwrap_err().to_string();
+    let mut missing: BTreeSet<&str> = error.split('`').skip(3).step_by(2).collect();
+    let expected = NOT_SIMULATED.split(' ').collect();
+    // Some commands need two particular actions in one history.
+    for history in 1..=200 {
         let mut simulation = Simulation::new();
         repair(&mut simulation);
         for action in vec(action(), 30).new_tree(&mut runner).unwrap().current() {
@@ -112,12 +143,14 @@ fn every_command_has_an_action() {
             simulation.run(0);
         }
         let name = |command: &Command| format!("{command:?}").split(' ').next().unwrap().to_owned();
-        seen.extend(simulation.world.log.iter().map(|(_, entry)| name(&entry.command)));
+        for (_, entry) in &simulation.world.log {
+            missing.remove(name(&entry.command).as_str());
+        }
+        if history >= 20 && missing == expected {
+            break;
+        }
     }
-    // The error for an unknown variant lists all variants.
-    let error = Command::deserialize(StrDeserializer::<Error>::new("")).unwrap_err().to_string();
-    let missing: BTreeSet<&str> = error.split('`').skip(3).step_by(2).filter(|name| !seen.contains(*name)).collect();
-    assert_eq!(missing, NOT_SIMULATED.split(' ').collect());
+    assert_eq!(missing, expected);
 }
 
 #[test]

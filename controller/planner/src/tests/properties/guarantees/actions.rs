@@ -182,6 +182,7 @@ pub(super) fn action() -> impl Strategy<Value = Action> {
     ];
     let for_volume = prop_oneof![
         Just(V::Move),
+        Just(V::Revert),
         any::<bool>().prop_map(|completes| V::Snapshot { completes }),
         select(
             &[
@@ -206,7 +207,7 @@ pub(super) fn action() -> impl Strategy<Value = Action> {
         4 => (service(), for_service).prop_map(|(service, action)| Action::Service(service, action)),
         3 => (service(), 0..3_usize, for_replica).prop_map(|(service, index, action)| Action::Replica(service, index, action)),
         7 => (node(), for_node).prop_map(|(node, action)| Action::Node(node, action)),
-        3 => (volume(), for_volume).prop_map(|(volume, action)| Action::Volume(volume, action)),
+        5 => (volume(), for_volume).prop_map(|(volume, action)| Action::Volume(volume, action)),
     ]
 }
 
@@ -508,7 +509,7 @@ fn on_volume(Simulation { world, hosts, .. }: &mut Simulation, volume: VolumeNam
             for _ in 0..=u8::from(completes) {
                 world.advance_snapshot(&volume, CopyReason::Schedule, None);
             }
-            assert!((before.min(2)..=3).contains(&world.state.automatic_snapshots(&volume).len()));
+            assert!((before.min(2)..=before + 1).contains(&world.state.automatic_snapshots(&volume).len()));
         }
         VolumeAction::FindCopy => {
             let Some(node) = hosts.data.get(&volume).cloned() else { return };
