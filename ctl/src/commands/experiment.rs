@@ -32,6 +32,7 @@ use std::{
 };
 
 use roster_client::ConnectOptions;
+use roster_compose::outline::name_from_environment;
 use roster_experiment::{
     Cell, Experiment, Input, Kind, METHOD, Pace, Planned, ResultsDir, ResultsDirError, Run, SECONDS, method_note,
 };
@@ -41,7 +42,7 @@ use roster_model::{id::StackName, units::HumanDuration};
 use self::{
     cells::Cells, driver::Driver, isolation::Deployed, lock::Lock, nodes::Nodes, progress::Progress, undo::Undo,
 };
-use super::{distribution::warn_of, interrupt::Interrupt, warn};
+use super::{distribution::warn_of, interrupt::Interrupt, project, warn};
 use crate::{
     cli::{self, RunExperiment},
     error::{Error, Outcome},
@@ -74,9 +75,9 @@ impl Plan {
         let (file, warnings) = ExperimentFile::read(&args.file)?;
         warn(&warnings);
         let name = name(&args.file);
-        let stack = cells::stack_name(&name);
-        let cells = Cells::read(&file, stack.as_str())?;
         let directory = args.output.clone().unwrap_or_else(|| PathBuf::from(format!("{name}.results")));
+        let stack = stack_name(&name, &file, &directory);
+        let cells = Cells::read(&file, stack.as_str())?;
         let pace = pace(cells.common(), args.quick);
         Ok(Self { name, file, stack, cells, pace, directory })
     }
@@ -154,6 +155,20 @@ fn http(definition: &Definition) -> Option<&Http> {
 fn name(file: &Path) -> String {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     name.split('.').find(|part| !part.is_empty()).unwrap_or("experiment").to_owned()
+}
+
+/// The name begins with `COMPOSE_PROJECT_NAME`, so that several users can run the same experiment file.
+fn stack_name(experiment: &str, file: &ExperimentFile, results: &Path) -> StackName {
+    let unprefixed = cells::stack_name(experiment);
+    let Some(project) = name_from_environment(&file.spec, &project::compose_options()) else { return unprefixed };
+    // The name is one of the recorded inputs, so an experiment that began without the prefix resumes without it.
+    let name_line = format!("name: {unprefixed}");
+    if let Ok((begun, _)) = ResultsDir::read(results)
+        && begun.inputs.iter().any(|input| input.stack.lines().any(|line| line == name_line))
+    {
+        return unprefixed;
+    }
+    cells::stack_name(&format!("{project}-{experiment}"))
 }
 
 fn pace(definition: &Definition, quick: bool) -> Pace {
@@ -248,7 +263,17 @@ async fn run_all(
 
     // Not `runs.len()`, which includes the excluded runs that are repeated.
     for (number, next) in (planned.len() - left.len() + 1..).zip(left) {
-        let run = driver.run(next, runs, plan.cells.get(&next.cell), progress).await?;
+        let mut others = lock::other_experiments(driver.connect_options, &plan.stack).await?;
+        for other in &others {
+            progress.warn(&format!("{other} is running too, which can distort the results of both"));
+        }
+        let mut run = driver.run(next, runs, plan.cells.get(&next.cell), progress).await?;
+        match lock::other_experiments(driver.connect_options, &plan.stack).await {
+            Ok(later) => others.extend(later),
+            // The finished run must still be recorded.
+            Err(error) => progress.warn(&format!("cannot check for other experiments: {error}")),
+        }
+        run.remarks.extend(others.iter().map(|other| format!("{other} ran at the same time")));
         directory.add(&run).map_err(refused)?;
         directory.publish().map_err(refused)?;
         let what = format!(

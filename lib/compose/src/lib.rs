@@ -329,12 +329,22 @@ fn stack(model: &Model, options: &Options, diagnostics: &mut Diagnostics) -> Opt
     Some((StackSpec { name, services, networks, volumes, files, disabled_services }, images))
 }
 
+/// The variables of the process and of the project's `.env`, which those in `given` override.
+fn all_variables(
+    directory: &Path,
+    given: BTreeMap<String, String>,
+    options: &Options,
+    diagnostics: &mut Diagnostics,
+) -> Variables {
+    let process = options.environment.clone();
+    let mut file = environment::project(directory, options, &process, diagnostics);
+    file.extend(given);
+    Variables { process, file }
+}
+
 fn model(given: Given, options: &Options, diagnostics: &mut Diagnostics) -> Option<Model> {
     let Given { files, directory, variables } = given;
-    let process = options.environment.clone();
-    let mut file = environment::project(&directory, options, &process, diagnostics);
-    file.extend(variables);
-    let mut variables = Rc::new(Variables { process, file });
+    let mut variables = Rc::new(all_variables(&directory, variables, options, diagnostics));
     let mut resolver = Resolver::new(diagnostics);
     let (sources, paths): (Vec<Source>, Vec<Option<PathBuf>>) = files.into_iter().unzip();
     let first = sources.first().map(|source| source.name().to_owned());

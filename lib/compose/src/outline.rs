@@ -5,8 +5,9 @@ use std::{collections::BTreeMap, path::PathBuf};
 use roster_model::id::StackName;
 
 use crate::{
-    Options, given, model,
+    Options, all_variables, given, model,
     problem::{Diagnostics, Problems},
+    project,
     yaml::Value,
 };
 
@@ -47,4 +48,12 @@ pub fn outline(files: &[PathBuf], options: &Options) -> Result<Option<Outline>, 
         }
     }
     Ok(Some(Outline { name, services }))
+}
+
+/// `COMPOSE_PROJECT_NAME` from the environment or from `.env`. [`load`](crate::load) reports unreadable files.
+pub fn name_from_environment(files: &[PathBuf], options: &Options) -> Option<String> {
+    let mut diagnostics = Diagnostics::default();
+    let given = given(files, options, &mut diagnostics)?;
+    let variables = all_variables(&given.directory, given.variables, options, &mut diagnostics);
+    project::from_environment(&variables).map(str::to_owned)
 }

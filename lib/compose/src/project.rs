@@ -7,6 +7,10 @@ use roster_model::id::StackName;
 
 use super::{context::Context, problem::quoted, sources::Variables, yaml::Node};
 
+pub(super) fn from_environment(variables: &Variables) -> Option<&str> {
+    variables.get("COMPOSE_PROJECT_NAME").filter(|name| !name.is_empty())
+}
+
 pub(super) fn name(
     context: &mut Context<'_>,
     option: Option<&str>,
@@ -14,9 +18,10 @@ pub(super) fn name(
     key: Option<&Node>,
     directory: &Path,
 ) -> Option<StackName> {
-    let from_environment = variables.get("COMPOSE_PROJECT_NAME").filter(|name| !name.is_empty());
     let outside = option.map(|name| (name, "given on the command line"));
-    if let Some((name, origin)) = outside.or(from_environment.map(|name| (name, "from COMPOSE_PROJECT_NAME"))) {
+    if let Some((name, origin)) =
+        outside.or(from_environment(variables).map(|name| (name, "from COMPOSE_PROJECT_NAME")))
+    {
         return StackName::new(name)
             .map_err(|invalid| {
                 let message = format!("the stack name {} ({origin}) is not allowed", quoted(name));

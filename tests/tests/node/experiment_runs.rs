@@ -150,6 +150,25 @@ const WAIT_FOR_FILE: &str = "until [ -e /control/finish ]; do sleep 0.1; done; e
 
 #[test]
 #[ignore = "needs root"]
+fn experiments_of_two_projects_run_at_once_and_say_so() {
+    let cluster = Cluster::start();
+    let [first, second] = ["first", "second"].map(|results| Experiment::new(&cluster, results));
+    write_bench(&cluster, WAIT_FOR_FILE);
+    let first_process = first.spawn(BENCH);
+    cluster.until_running(1);
+    fs::write(cluster.path(".env"), "COMPOSE_PROJECT_NAME=ben").unwrap();
+    let second_process = second.spawn(BENCH);
+    assert!(cluster.until_running(2).iter().any(|task| task["stack"] == "ben-test-experiment"));
+    fs::write(cluster.path("control/finish"), "").unwrap();
+    assert_eq!([first_process.wait(), second_process.wait()], [Some(0); 2]);
+    assert!(second.results.text("report.html").contains("ran at the same time"));
+    // The first experiment began without the variable, and keeps its stack's name.
+    first.run(BENCH, 0, &["done already"]);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_second_user_is_told_who_runs_the_experiment() {
     let cluster = Cluster::start();
     let [first, second] = ["first", "second"].map(|results| Experiment::new(&cluster, results));

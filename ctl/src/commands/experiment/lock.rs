@@ -2,7 +2,7 @@
 //! one is atomic and the stack does not exist between runs.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     env,
     path::{Path, PathBuf},
 };
@@ -82,13 +82,26 @@ impl Lock {
         }
         Err(Error::Refused(clean(&format!(
             "an experiment of this name is being run by {}, who started it {} ago with results in {}. Wait for it, or \
-             give your experiment file another name. If it is no longer running: `rctl config rm {}`",
+             set COMPOSE_PROJECT_NAME to a name of your own. If it is no longer running: `rctl config rm {}`",
             holder.user,
             ago(now(), Timestamp(config.created)),
             holder.directory.display(),
             self.name
         ))))
     }
+}
+
+/// Describes the experiments that hold a lock, except the one that uses the stack `own`.
+pub(super) async fn other_experiments(options: &ConnectOptions, own: &StackName) -> Result<BTreeSet<String>, Error> {
+    let configs = roster_client::files(options).await?.list(wire::ListFilesRequest { kind: KIND }).await?;
+    let mut others = BTreeSet::new();
+    for config in configs.into_inner().files {
+        let Some(stack) = config.name.strip_suffix(".lock") else { continue };
+        if stack.ends_with("experiment") && stack != own.as_str() {
+            others.insert(clean(&format!("{stack} of {}", Holder::from_labels(&config.labels).user)));
+        }
+    }
+    Ok(others)
 }
 
 impl Holder {
