@@ -142,7 +142,7 @@ pub(super) fn fields(out: &mut String, action: ServiceAction, fields: &[FieldCha
             Some(value) => clean(value),
             None => "(not set)".to_owned(),
         };
-        let _ = writeln!(out, "    {}: {} → {}", field.path, side(&field.before), side(&field.after));
+        let _ = writeln!(out, "    {}: {} → {}", clean(&field.path), side(&field.before), side(&field.after));
     }
 }
 
@@ -184,5 +184,18 @@ fn slots(out: &mut String, service: &ServicePlan, now: Timestamp) {
         };
         let why = first.cause.as_ref().map(|known| format!(" ({})", cause(known, now))).unwrap_or_default();
         let _ = writeln!(out, "    {style}{word}{style:#} {who}{place}{why}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_characters_in_the_name_of_a_field_are_not_printed() {
+        let field = FieldChange { path: "labels.a\u{1b}[2J".to_owned(), before: None, after: Some("1".to_owned()) };
+        let mut out = String::new();
+        fields(&mut out, ServiceAction::Update, &[field]);
+        assert_eq!(out, "    labels.a [2J: (not set) → 1\n");
     }
 }
