@@ -23,6 +23,7 @@ mod library;
 pub(crate) mod live;
 mod logs;
 mod member_problems;
+mod mount_passwords;
 mod networks;
 mod node_history;
 mod node_removal;
@@ -65,6 +66,7 @@ use tracing::Instrument;
 
 use self::{filter::Selection, pages::Pages};
 use crate::{
+    auth::access_of,
     cluster::{Cluster, Requester},
     dispatch::{RouteAcks, broker::Broker},
     forward::requester,
@@ -256,11 +258,12 @@ impl Control for Api {
 
     async fn list_services(&self, request: Request<wire::ListServicesRequest>) -> Reply<Self::ListServicesStream> {
         let state = read(&self.cluster, &request).await?;
+        let access = access_of(request.extensions());
         let wire::ListServicesRequest { filter, containers } = request.into_inner();
         let selection = selected(&state, filter)?;
         let (version, clock) = (state.version.0, self.cluster.clock(&state));
         Ok(self.stream(async move |replies| {
-            let pages = Pages::of(watch::services(&state, &selection, &clock, containers));
+            let pages = Pages::of(watch::services(&state, &selection, &clock, containers, access));
             let answers = pages.map(|services| wire::ListServicesResponse { services, version });
             pages::send(answers, replies).await
         }))
@@ -366,11 +369,12 @@ impl Control for Api {
     }
 
     async fn watch(&self, request: Request<wire::WatchRequest>) -> Reply<Self::WatchStream> {
+        let access = access_of(request.extensions());
         let state = read(&self.cluster, &request).await?;
         let request = request.into_inner();
         let selection = selected(&state, request.filter)?;
         let after = Version(request.after);
-        Ok(self.stream(|replies| watch::follow(self.cluster.clone(), selection, after, replies)))
+        Ok(self.stream(|replies| watch::follow(self.cluster.clone(), selection, after, access, replies)))
     }
 
     async fn events(&self, request: Request<wire::EventsRequest>) -> Reply<Self::EventsStream> {

@@ -25,7 +25,7 @@ use tokio::{sync::mpsc, time::MissedTickBehavior};
 use tonic::{Request, Response, Status};
 
 use super::{
-    Api, Reply, ReplyStream, history,
+    Api, Reply, ReplyStream, history, mount_passwords,
     pages::{self, Pages},
     read,
 };
@@ -161,7 +161,8 @@ fn changes<'a>(
         if view.assessment != Assessment::default() {
             assessments.insert(id.clone(), view.assessment.clone());
         }
-        Change::Service(Box::new(if is_full { view } else { discover::service(view) }.into()))
+        let view = if is_full { view } else { discover::service(view) };
+        Change::Service(Box::new(mount_passwords::redact(view.into(), access)))
     });
     let specs = changed_services.into_iter().flat_map(move |id| earlier_spec_changes(before, after, id, is_full));
     let tasks = tasks.into_iter().map(move |id| match after.tasks.get(id).map(|task| after.task_view(task)) {

@@ -311,3 +311,18 @@ secrets: {old: {external: true}}
     }
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn only_operators_see_the_password_in_a_container_s_mount() {
+    let cluster = Cluster::start();
+    let (api, viewer) = (DockerApi::start(&cluster), apply_grant(&cluster, "view"));
+    let options = "volume-opt=type=cifs,volume-opt=device=//127.0.0.1/share,volume-opt=o=password=hunter2";
+    api.ok(&format!("docker create --name c --mount src=share,dst=/share,{options} roster-hello"));
+    assert!(api.ok("docker inspect c").contains("password=hunter2"));
+    let shown = get(&viewer, "/containers/c/json").to_string();
+    assert!(shown.contains("password=********") && !shown.contains("hunter2"), "{shown}");
+    cluster.ok(&["rm", "c"]);
+    cluster.ok(&["volume", "rm", "share"]);
+    cluster.down();
+}
