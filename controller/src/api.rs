@@ -42,7 +42,7 @@ mod watch;
 use std::{collections::BTreeSet, future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use roster_controller_core::{
-    protocol::{FALLBACK, MISSED_TAGS, SAFE_UPDATES},
+    protocol::{FALLBACK, MISSED_TAGS, SAFE_UPDATES, STACK_CONFLICTS},
     state::{
         ClusterState, MAX_NODE_LABELS,
         command::{Command, Findings},
@@ -466,7 +466,8 @@ impl Api {
             true => never_up(state, &stack.name, &self.cluster.clock(state)),
             false => BTreeSet::new(),
         };
-        Findings { image_architectures, never_up, ..data }
+        let ignores_other_stacks = state.controllers_support(STACK_CONFLICTS);
+        Findings { image_architectures, never_up, ignores_other_stacks, ..data }
     }
 
     async fn change(&self, requester: Requester, command: Command) -> Reply<wire::ChangeResponse> {

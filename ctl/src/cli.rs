@@ -165,7 +165,7 @@ pub enum Color {
 pub enum Command {
     /// Make the cluster match a Compose file
     #[command(after_help = "\
-Shows the plan, applies it (planning again if the cluster changed in between), then waits until every replica is up. \
+Shows the plan, applies it (planning again if the stack changed in between), then waits until every replica is up. \
 Services of the stack that are missing from the file are listed, and removed only with --prune.
 
 Examples:

@@ -104,6 +104,9 @@ pub const LOST_LEDGERS: u32 = 7;
 /// The version that added `revokes_until` to `Command::PutUser`.
 pub const REPLACED_CERTIFICATES: u32 = 8;
 
+/// The version that added `Findings::ignores_other_stacks`.
+pub const STACK_CONFLICTS: u32 = 8;
+
 /// The version that added `project_sources` and `volume_files` to specs.
 pub const PROJECT_FILES: u32 = 8;
 

@@ -88,13 +88,17 @@ async fn scale_remove_and_prune_reach_the_agent() {
 }
 
 #[tokio::test]
-async fn a_stale_plan_is_refused() {
+async fn only_a_change_to_the_same_stack_makes_a_plan_stale() {
     let controller = Controller::start().await;
     let _agent = Agent::join(&controller, "vm1").await;
     let request =
         wire::PlanRequest { stack: Some(stack("hello", &[("web", 1)]).into()), prune: false, ..Default::default() };
     let plan = controller.control().plan(request).await.expect("planned").into_inner().plan.expect("a plan");
     controller.apply(stack("other", &[("db", 1)])).await.expect("applied");
+
+    let first = Some(stack("hello", &[("web", 2)]).into());
+    let request = wire::ApplyRequest { stack: first, base: Some(plan.base), ..Default::default() };
+    controller.control().apply(request).await.expect("only another stack has changed");
 
     let stale = Some(stack("hello", &[("web", 1)]).into());
     let request = wire::ApplyRequest { stack: stale, prune: false, base: Some(plan.base), ..Default::default() };

@@ -116,7 +116,7 @@ fn warn(report: Report) -> Vec<ServicePlan> {
     report.unchecked
 }
 
-/// Plans and applies, and plans again if the cluster changed in between. `look` sees each plan before it is printed.
+/// Plans and applies, and plans again if the stack changed in between. `look` sees each plan before it is printed.
 /// Without `reveal`, nothing is printed. Without `snapshot_client`, no snapshots are taken first.
 pub(super) async fn plan_and_apply(
     client: &mut Client,

@@ -122,7 +122,7 @@ pub async fn take_snapshots(
     Ok(())
 }
 
-/// Applies the stack as planned. Fails with `ABORTED` if the cluster has changed since the plan's `base`; plan again
+/// Applies the stack as planned. Fails with `ABORTED` if the stack has changed since the plan's `base`; plan again
 /// then.
 pub async fn apply_plan(client: &mut Client, wanted: &Wanted, prune: bool, base: Version) -> Result<Version, Error> {
     let (stack, earlier) = wanted.parts();

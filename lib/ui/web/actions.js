@@ -41,7 +41,7 @@ export async function propose(proposal, error) {
 }
 
 /**
- * Any change of the cluster makes a plan stale. If planning again gives the same plan, the confirmation still holds.
+ * Any change of the stack makes a plan stale. If planning again gives the same plan, the confirmation still holds.
  * @param {unknown} action @param {Plan} plan @param {number} attempts @returns {Promise<void>}
  */
 async function run(action, plan, attempts) {

@@ -237,7 +237,9 @@ impl<'a> Edit<'a> {
     fn command(&mut self, command: &Command) -> Result<(), Refusal> {
         match command {
             Command::PutStack { stack, prune, base, record, found } => {
-                self.put_stack(stack, *prune, *base, found)?;
+                let base =
+                    base.filter(|base| !found.ignores_other_stacks || !self.is_unchanged_since(&stack.name, *base));
+                self.put_stack(stack, *prune, base, found)?;
                 if found.is_rollback {
                     self.mark_as_rollback(stack);
                 }

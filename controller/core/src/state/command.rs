@@ -58,7 +58,7 @@ pub enum Command {
         stack: StackSpec,
         /// Also remove the stack's services that are not in `stack`.
         prune: bool,
-        /// Refuse when specs or nodes changed since this version.
+        /// Refuse when the stack has changed since this version: see [`Findings::ignores_other_stacks`].
         base: Option<Version>,
         /// The revision to add to the stack's history.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -476,6 +476,9 @@ pub struct Findings {
     /// For an apply: it returns to an earlier revision.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_rollback: bool,
+    /// For an apply: only a change to the same stack makes its plan stale.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ignores_other_stacks: bool,
 }
 
 impl Findings {

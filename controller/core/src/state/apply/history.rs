@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
     collect::CollectBTree,
-    id::{ServiceName, StackName},
+    id::{ServiceName, StackName, Version},
     spec::{FileKind, FileSource, StackSpec},
     time::Timestamp,
 };
@@ -58,6 +58,13 @@ impl Edit<'_> {
             revision.rolled_back = true;
             self.state.history.insert(stack.clone(), Arc::new(history));
         }
+    }
+
+    /// Whether none of the stack's services was applied, scaled, stopped or marked for removal after that version.
+    pub(super) fn is_unchanged_since(&self, stack: &StackName, base: Version) -> bool {
+        let mut services =
+            self.state.services.values().filter(|service| service.id.stack == *stack && service.is_applied());
+        base <= self.state.version && services.all(|service| service.version <= base)
     }
 
     /// Removes the stack's history if none of its services is left.
