@@ -107,6 +107,9 @@ pub const REPLACED_CERTIFICATES: u32 = 8;
 /// The version that added `Findings::ignores_other_stacks`.
 pub const STACK_CONFLICTS: u32 = 8;
 
+/// The version that added the end of a user's access, and the events for users' renewals.
+pub const ACCESS_END: u32 = 8;
+
 /// The version that added `project_sources` and `volume_files` to specs.
 pub const PROJECT_FILES: u32 = 8;
 

@@ -8,7 +8,11 @@
 
 mod readmission;
 
-use std::{ops::RangeInclusive, sync::Arc, time::Duration};
+use std::{
+    ops::RangeInclusive,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use roster_controller_core::{
     protocol::{protocol_mismatch, speaks},
@@ -17,7 +21,10 @@ use roster_controller_core::{
         command::{Command, Refusal},
     },
 };
-use roster_model::id::{ControllerName, NodeId, PeerId};
+use roster_model::{
+    id::{ControllerName, NodeId, PeerId},
+    time::Timestamp,
+};
 use roster_proto::wire::{self, enroll_server::Enroll};
 use roster_tls::{Role, Token};
 use tonic::{Request, Response, Status};
@@ -34,6 +41,22 @@ use crate::{
 
 /// Default lifetime of a user's certificate.
 pub(crate) const USER_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// Shortens a certificate's lifetime to what remains of the user's access.
+pub(super) fn limit_lifetime(
+    lifetime: Duration,
+    user: &str,
+    access_ends: Option<Timestamp>,
+) -> Result<Duration, Status> {
+    let now = Timestamp::from(SystemTime::now());
+    match access_ends {
+        None => Ok(lifetime),
+        Some(end) if end > now => Ok(lifetime.min(end.since(now))),
+        Some(end) => Err(Status::failed_precondition(format!(
+            "the end of {user}'s access, {end}, is in the past: set a later one with `rctl user add --until`"
+        ))),
+    }
+}
 
 /// The gRPC service.
 #[derive(Clone, Debug)]
@@ -70,16 +93,17 @@ impl Enroll for EnrollApi {
             subject.ok_or_else(|| Status::unauthenticated("only the holder of a certificate can renew it"))?;
         let state = self.cluster.read();
         let holder = holder(role, name);
-        if let Holder::User(name) = &holder
-            && !state.security.users.contains_key(name)
-        {
-            return Err(refused(Refusal::NoSuchUser(name.clone())));
-        }
+        let access_ends = match (&holder, state.security.users.get(name)) {
+            (Holder::User(_), Some(user)) => user.access_ends,
+            (Holder::User(_), None) => return Err(refused(Refusal::NoSuchUser(name.to_owned()))),
+            _ => None,
+        };
         let lifetime = match state.security.grants.get(&holder) {
             Some(grant) if role.is_person() => grant.expires.since(grant.issued),
             None if role.is_person() => USER_LIFETIME,
             _ => Duration::from_micros(state.settings.certificate_lifetime),
         };
+        let lifetime = limit_lifetime(lifetime, name, access_ends)?;
         let signed = sign(&state, &request.get_ref().signing_request, role, name, lifetime)?;
         self.cluster.change(Command::PutGrant { holder, grant: signed.grant }).await?;
         let peer = match role {

@@ -125,8 +125,13 @@ fn revoked_or_expired_certificates_are_rejected() {
         logical_time: None,
         expires: now().plus(DAY),
     };
-    let add =
-        |role, serial| Command::PutUser { name: "eve".to_owned(), role, grant: grant(serial), revokes_until: None };
+    let add = |role, serial| Command::PutUser {
+        name: "eve".to_owned(),
+        role,
+        grant: grant(serial),
+        access_ends: None,
+        revokes_until: None,
+    };
     let eve = member(Role::Admin, "eve");
     assert!(ask(&auth(vec![add(UserRole::Admin, "01")]), &eve, LIST, None).is_ok());
     let removed = auth(vec![add(UserRole::Admin, "01"), Command::RemoveUser { name: "eve".to_owned() }]);
@@ -280,7 +285,13 @@ fn a_removal_that_the_other_controller_has_not_heard_of_counts() {
         logical_time: None,
         expires: now().plus(DAY),
     };
-    let add = Command::PutUser { name: "eve".to_owned(), role: UserRole::Viewer, grant, revokes_until: None };
+    let add = Command::PutUser {
+        name: "eve".to_owned(),
+        role: UserRole::Viewer,
+        grant,
+        access_ends: None,
+        revokes_until: None,
+    };
     let here = auth(vec![add.clone()]);
     let other = member(Role::Controller, "c2");
     assert!(ask(&here, &other, LIST, Some("viewer/eve")).is_ok());

@@ -144,6 +144,7 @@ impl Secured {
             name: name.to_owned(),
             role: role.to_owned(),
             signing_request: key.request_der.clone().into(),
+            access_ends: None,
             lifetime: lifetime.as_micros() as u64,
         };
         let credentials = self.root().add_user(request).await.expect("added").into_inner();

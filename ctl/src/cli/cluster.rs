@@ -5,10 +5,10 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use clap_complete::ArgValueCompleter;
 use roster_client::context;
-use roster_model::subnet::Subnet;
+use roster_model::{subnet::Subnet, time::Timestamp};
 use roster_tls::Token as JoinToken;
 
-use super::{CheckCluster, Listing, Output, Up, Upgrade, duration};
+use super::{CheckCluster, Listing, Output, Up, Upgrade, duration, values::date};
 use crate::complete;
 
 /// The data directory of the packaged agent.
@@ -429,6 +429,7 @@ who has the file can act as that user. Adding the same user again revokes all ea
 
 Examples:
   rctl user add ann --role operator --out ann.json
+  rctl user add ann --role operator --until 2030-07-01
   rctl user add ben --role admin --save-as lab        for yourself, as the context lab")]
     Add {
         /// The user's name, in lower case like a node name
@@ -442,9 +443,13 @@ Examples:
         /// Save the credentials on this machine, as a context with this name
         #[arg(long, value_name = "NAME", value_parser = context::valid_name)]
         save_as: Option<String>,
-        /// How long the certificate is valid [default: 365d]
+        /// How long each certificate is valid. The user can renew it before it expires [default: 365d]
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         ttl: Option<Duration>,
+        /// End the access at this time, or at the start of this day. No renewal passes it [default: the user's
+        /// current end, if any]
+        #[arg(long, value_name = "DATE", value_parser = date)]
+        until: Option<Timestamp>,
     },
     /// List the cluster's users
     #[command(after_help = "Examples:\n  rctl user ls\n  rctl user ls -o json")]

@@ -47,6 +47,14 @@ impl std::str::FromStr for Since {
     }
 }
 
+/// An absolute time, in whole seconds as in certificates.
+pub(super) fn date(text: &str) -> Result<Timestamp, String> {
+    match moment(text) {
+        Ok(Moment::At(at)) => Ok(Timestamp(u64::try_from(at.as_second()).unwrap_or(0) * 1_000_000)),
+        _ => Err("write a date such as 2030-07-01, or a time such as 2030-07-01T12:00:00Z".to_owned()),
+    }
+}
+
 pub(super) fn moment(text: &str) -> Result<Moment, String> {
     if let Ok(at) = text.parse::<jiff::Timestamp>() {
         return Ok(Moment::At(at));

@@ -8,13 +8,15 @@ use std::{
 };
 
 use roster_client::{ConnectOptions, context::Config};
+use roster_model::time::Timestamp;
 use roster_proto::wire;
 use roster_tls::{Identity, KeyAndRequest};
+use roster_views::time::ago_or_ahead;
 use tempfile::NamedTempFile;
 
 use super::{now, print_listing, write_out};
 use crate::{
-    cli::{User, UserRole},
+    cli::{Listing, User, UserRole},
     error::{Error, Outcome},
     render::{
         cluster::{self, UserInfo},
@@ -25,7 +27,7 @@ use crate::{
 pub(super) async fn run(args: User, options: &ConnectOptions) -> Result<Outcome, Error> {
     let mut client = roster_client::cluster(options).await?;
     match args {
-        User::Add { name, role, out, save_as, ttl } => {
+        User::Add { name, role, out, save_as, ttl, until } => {
             // Check the destination first: a certificate that cannot be saved would still revoke the earlier ones.
             let file = match &save_as {
                 Some(_) => {
@@ -46,14 +48,14 @@ pub(super) async fn run(args: User, options: &ConnectOptions) -> Result<Outcome,
                 role: role.to_owned(),
                 signing_request: key.request_der.clone().into(),
                 lifetime: ttl.map_or(0, |ttl| u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX)),
+                access_ends: until.map(|end| end.0),
             };
-            let is_replaced = client
-                .list_users(wire::ListUsersRequest {})
-                .await?
-                .get_ref()
-                .users
-                .iter()
-                .any(|user| user.name == name);
+            let listed = client.list_users(wire::ListUsersRequest {}).await?.into_inner();
+            if until.is_some() && !listed.knows_access_ends {
+                let text = "the controllers run a release that does not know --until: upgrade them first";
+                return Err(Error::Refused(text.to_owned()));
+            }
+            let is_replaced = listed.users.iter().any(|user| user.name == name);
             let credentials = client.add_user(request).await?.into_inner();
             let identity = Identity::assemble(key, credentials).map_err(|error| Error::Refused(error.to_string()))?;
             if is_replaced {
@@ -64,10 +66,7 @@ pub(super) async fn run(args: User, options: &ConnectOptions) -> Result<Outcome,
                 (None, context) => keep(&identity, &name, role, context.unwrap_or_default())?,
             }
         }
-        User::Ls(listing) => {
-            let users = client.list_users(wire::ListUsersRequest {}).await?.into_inner().users;
-            print_listing(&listing, users, |user| UserInfo::from(user), |users, _| cluster::users(users, now()))?;
-        }
+        User::Ls(listing) => list(&listing, client.list_users(wire::ListUsersRequest {}).await?.into_inner())?,
         User::Rm { name } => {
             for name in name {
                 client.remove_user(wire::RemoveUserRequest { name: name.clone() }).await?;
@@ -76,6 +75,23 @@ pub(super) async fn run(args: User, options: &ConnectOptions) -> Result<Outcome,
         }
     }
     Ok(Outcome::Done)
+}
+
+fn list(listing: &Listing, response: wire::ListUsersResponse) -> Result<(), Error> {
+    let wire::ListUsersResponse { users, access_ends, .. } = response;
+    let end = |name: &str| access_ends.get(name).copied().map(Timestamp);
+    let view =
+        |user: &wire::UserView| UserInfo { access_ends: end(&user.name).map(|end| end.to_string()), ..user.into() };
+    print_listing(listing, users, view, |users, _| {
+        let mut table = cluster::users(users, now());
+        if !access_ends.is_empty() {
+            table.insert_column("ACCESS ENDS", |name| match end(name) {
+                Some(end) => ago_or_ahead(now(), end).into(),
+                None => "never".into(),
+            });
+        }
+        table
+    })
 }
 
 /// Rejects an existing file, so that another user's credentials are not overwritten.

@@ -56,6 +56,15 @@ impl Table {
         self.rows.push(cells.into_iter().collect());
     }
 
+    /// Adds a column before the last one, which is often empty or long. Its cells depend on each row's first cell.
+    pub fn insert_column(&mut self, title: &'static str, cell: impl Fn(&str) -> Cell) {
+        let index = self.header.len() - 1;
+        self.header.insert(index, title);
+        for row in &mut self.rows {
+            row.insert(index, cell(&row[0].text));
+        }
+    }
+
     /// Fits the terminal, if there is one.
     pub fn render(&self) -> String {
         screen::width().map_or_else(|| self.render_wide(), |width| self.fit(width))

@@ -33,6 +33,8 @@ pub struct UserInfo {
     pub role: String,
     pub created: String,
     pub expires: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub access_ends: Option<String>,
 }
 
 impl From<&wire::UserView> for UserInfo {
@@ -42,6 +44,7 @@ impl From<&wire::UserView> for UserInfo {
             role: view.role.clone(),
             created: Timestamp(view.created).to_string(),
             expires: Timestamp(view.expires).to_string(),
+            access_ends: None,
         }
     }
 }

@@ -49,6 +49,7 @@ mod troubleshooting;
 mod ui;
 mod updates;
 mod upkeep;
+mod users;
 mod volume_moves;
 mod volume_snapshots;
 mod volumes;

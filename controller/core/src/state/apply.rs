@@ -386,7 +386,9 @@ impl<'a> Edit<'a> {
             Command::ReadmitNode { node, grant, replaces, token } => {
                 self.readmit_node(node, grant, replaces.as_deref(), token.as_deref())
             }
-            Command::PutUser { name, role, grant, revokes_until } => self.put_user(name, *role, grant, *revokes_until),
+            Command::PutUser { name, role, grant, revokes_until, access_ends } => {
+                self.put_user(name, *role, grant, *revokes_until, *access_ends)
+            }
             Command::RemoveUser { name } => self.remove_user(name),
             Command::ApplyPlan { base, changes } => self.apply_plan(*base, changes),
         }

@@ -410,6 +410,8 @@ pub enum Command {
         /// time of `grant` is at least a second later.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         revokes_until: Option<Timestamp>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        access_ends: Option<Timestamp>,
     },
     RemoveUser {
         name: String,

@@ -14,8 +14,8 @@ use super::{
     settings::{is_default_pool, is_default_renewal},
 };
 use crate::protocol::{
-    ANONYMOUS_VOLUMES, COLD_START, DATA, FALLBACK, FEATURES, IMAGE_ARCHITECTURES, JOURNALD, LATE_RENEWAL, LINKS,
-    MISSED_TAGS, MOVES, PAST_RUNS, PLAIN, PROBES, PROJECT_FILES, REPLACED_CERTIFICATES, RESOURCE_CONDITIONS,
+    ACCESS_END, ANONYMOUS_VOLUMES, COLD_START, DATA, FALLBACK, FEATURES, IMAGE_ARCHITECTURES, JOURNALD, LATE_RENEWAL,
+    LINKS, MISSED_TAGS, MOVES, PAST_RUNS, PLAIN, PROBES, PROJECT_FILES, REPLACED_CERTIFICATES, RESOURCE_CONDITIONS,
     SAFE_UPDATES, SNAPSHOTS, STABLE_ADDRESSES, SUBNET_POOL, WRITTEN_VOLUMES, needed_for,
 };
 
@@ -100,6 +100,7 @@ impl ClusterState {
             (needs_fallback, FALLBACK),
             (needs_replaced_certificates, REPLACED_CERTIFICATES),
             (self.services.values().any(|service| !service.spec.project_sources.is_empty()), PROJECT_FILES),
+            (self.security.users.values().any(|user| user.access_ends.is_some()), ACCESS_END),
             (needs_written, WRITTEN_VOLUMES),
             (needs_safe_updates, SAFE_UPDATES),
             (needs_architectures, IMAGE_ARCHITECTURES),

@@ -103,6 +103,9 @@ pub struct UserRecord {
     pub created: Timestamp,
     /// When the latest certificate expires.
     pub expires: Timestamp,
+    /// No certificate is valid beyond this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access_ends: Option<Timestamp>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

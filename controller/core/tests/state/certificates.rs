@@ -39,7 +39,13 @@ fn issue(state: &mut ClusterState, today: u64, name: &str) -> Timestamp {
     apply_on(
         state,
         today,
-        Command::PutUser { name: name.to_owned(), role: UserRole::Viewer, grant, revokes_until: None },
+        Command::PutUser {
+            name: name.to_owned(),
+            role: UserRole::Viewer,
+            grant,
+            access_ends: None,
+            revokes_until: None,
+        },
     );
     time
 }
@@ -93,7 +99,13 @@ fn only_the_latest_certificate_confirms_its_request() {
     apply_on(
         &mut state,
         2,
-        Command::PutUser { name: "ann".to_owned(), role: UserRole::Viewer, grant, revokes_until: None },
+        Command::PutUser {
+            name: "ann".to_owned(),
+            role: UserRole::Viewer,
+            grant,
+            access_ends: None,
+            revokes_until: None,
+        },
     );
     for (serial, request) in [("1", [7; 32]), ("2", [0; 32])] {
         apply_on(&mut state, 3, Command::ConfirmGrant { holder: ann(), serial: serial.to_owned() });
@@ -110,7 +122,11 @@ fn a_replacement_also_revokes_a_certificate_that_was_renewed_meanwhile() {
         Grant { serial: "renewed".to_owned(), logical_time: Some(day(3)), ..state.security.grants[&ann()].clone() };
     let grant = Grant { serial: "new".to_owned(), logical_time: Some(day(2)), ..renewed.clone() };
     apply_on(&mut state, 3, Command::PutGrant { holder: ann(), grant: renewed });
-    apply_on(&mut state, 3, Command::PutUser { name: "ann".to_owned(), role: UserRole::Viewer, grant, revokes_until });
+    apply_on(
+        &mut state,
+        3,
+        Command::PutUser { name: "ann".to_owned(), role: UserRole::Viewer, grant, access_ends: None, revokes_until },
+    );
     assert!(state.security.refuses(&ann(), first, "1") && state.security.refuses(&ann(), day(3), "renewed"));
     assert!(!state.security.refuses(&ann(), day(2), "new"));
     assert_eq!(*state.joinable_protocols(&PROTOCOLS).start(), REPLACED_CERTIFICATES);

@@ -199,6 +199,7 @@ fn a_removed_member_cannot_renew_its_certificate() {
         name: "ann".to_owned(),
         role: UserRole::Viewer,
         grant: grant(request, 99),
+        access_ends: None,
         revokes_until: None,
     };
     let renew = |request, expires| Command::PutGrant { holder: ann.clone(), grant: grant(request, expires) };
@@ -247,7 +248,13 @@ fn tokens_are_bounded_and_old_ones_make_room() {
 #[test]
 fn a_removed_user_is_refused_until_given_a_new_certificate() {
     let mut state = founded();
-    let add = |role| Command::PutUser { name: "ann".to_owned(), role, grant: grant(1, 99), revokes_until: None };
+    let add = |role| Command::PutUser {
+        name: "ann".to_owned(),
+        role,
+        grant: grant(1, 99),
+        access_ends: None,
+        revokes_until: None,
+    };
     assert_eq!(apply(&mut state, add(UserRole::Viewer)), Outcome::Applied);
     assert_eq!(apply(&mut state, add(UserRole::Admin)), Outcome::Applied);
     assert_eq!(last_event(&state), "user ann is admin instead of viewer now");
@@ -267,13 +274,25 @@ fn a_rotation_forgets_the_refusals_it_makes_superfluous() {
     for n in 0..MAX_REVOKED {
         apply(
             &mut state,
-            Command::PutUser { name: format!("u{n}"), role: UserRole::Viewer, grant: grant(1, 9), revokes_until: None },
+            Command::PutUser {
+                name: format!("u{n}"),
+                role: UserRole::Viewer,
+                grant: grant(1, 9),
+                access_ends: None,
+                revokes_until: None,
+            },
         );
         assert_eq!(apply(&mut state, Command::RemoveUser { name: format!("u{n}") }), Outcome::Applied);
     }
     apply(
         &mut state,
-        Command::PutUser { name: "ann".to_owned(), role: UserRole::Viewer, grant: grant(1, 9), revokes_until: None },
+        Command::PutUser {
+            name: "ann".to_owned(),
+            role: UserRole::Viewer,
+            grant: grant(1, 9),
+            access_ends: None,
+            revokes_until: None,
+        },
     );
     let remove = || Command::RemoveUser { name: "ann".to_owned() };
     assert!(matches!(refused(apply(&mut state, remove())), Refusal::Limit(_)));

@@ -3,17 +3,20 @@
 use std::time::Duration;
 
 use roster_controller_core::{
-    protocol::REPLACED_CERTIFICATES,
+    protocol::{ACCESS_END, REPLACED_CERTIFICATES},
     state::{ClusterState, Holder, UserRole, command::Command},
 };
-use roster_model::{id::NodeId, time::Timestamp};
+use roster_model::{collect::CollectBTree, id::NodeId, time::Timestamp};
 use roster_proto::wire;
 use roster_tls::Role;
 use tonic::{Request, Response, Status};
 
 use super::{ClusterApi, Reply};
 use crate::{
-    api::{enroll::USER_LIFETIME, version_gate::all_know},
+    api::{
+        enroll::{USER_LIFETIME, limit_lifetime},
+        version_gate::all_know,
+    },
     forward::requester,
     identity::{credentials, sign_after_revocation},
 };
@@ -26,7 +29,7 @@ impl ClusterApi {
     /// Adds a user. An existing user gets the requested role, and a certificate that replaces all earlier ones.
     pub(super) async fn put_user(&self, request: Request<wire::AddUserRequest>) -> Reply<wire::Credentials> {
         let requester = requester(&request)?;
-        let wire::AddUserRequest { name, role, signing_request, lifetime } = request.into_inner();
+        let wire::AddUserRequest { name, role, signing_request, lifetime, access_ends } = request.into_inner();
         // User names follow the rule for node names; only the error message differs.
         NodeId::new(name.as_str())
             .map_err(|error| Status::invalid_argument(format!("user name {name:?} is not allowed: {}", error.rule)))?;
@@ -53,9 +56,19 @@ impl ClusterApi {
             return Err(Status::invalid_argument(reported));
         }
         let state = self.cluster.read();
+        let access_ends = match access_ends {
+            Some(end) => {
+                all_know(&state, ACCESS_END, "cannot end a user's access")?;
+                Some(Timestamp(end))
+            }
+            // Replacing lost credentials must not extend the access.
+            None => state.security.users.get(&name).and_then(|user| user.access_ends),
+        };
+        let lifetime = limit_lifetime(lifetime, &name, access_ends)?;
         let revokes_until = self.revocation_of_earlier_certificates(&state, &name)?;
         let signed = sign_after_revocation(&state, &signing_request, certified, &name, lifetime, revokes_until)?;
-        self.cluster.change_for(requester, Command::PutUser { name, role, grant: signed.grant, revokes_until }).await?;
+        let command = Command::PutUser { name, role, grant: signed.grant, revokes_until, access_ends };
+        self.cluster.change_for(requester, command).await?;
         Ok(Response::new(credentials(&self.cluster.read(), signed.certificate, 0)))
     }
 
@@ -84,7 +97,8 @@ impl ClusterApi {
             created: user.created.0,
             expires: user.expires.0,
         });
-        wire::ListUsersResponse { users: users.collect() }
+        let ends = state.security.users.iter().filter_map(|(name, user)| Some((name.clone(), user.access_ends?.0)));
+        wire::ListUsersResponse { users: users.collect(), knows_access_ends: true, access_ends: ends.collect_map() }
     }
 
     pub(super) async fn drop_user(&self, request: Request<wire::RemoveUserRequest>) -> Reply<wire::RemoveUserResponse> {

@@ -134,7 +134,13 @@ async fn a_user_is_not_added_again_beside_a_controller_that_would_keep_the_old_c
 
     let mut client = wire::cluster_client::ClusterClient::new(c1.channel.clone());
     let signing_request = roster_tls::KeyAndRequest::generate("ann").expect("a key").request_der.into();
-    let add = wire::AddUserRequest { name: "ann".to_owned(), role: "viewer".to_owned(), signing_request, lifetime: 0 };
+    let add = wire::AddUserRequest {
+        name: "ann".to_owned(),
+        role: "viewer".to_owned(),
+        signing_request,
+        access_ends: None,
+        lifetime: 0,
+    };
     client.add_user(add.clone()).await.expect("a new user is added");
     let refused = client.add_user(add.clone()).await.expect_err("c2 is old");
     assert!(

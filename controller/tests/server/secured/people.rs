@@ -205,8 +205,13 @@ async fn an_admin_receives_the_replacement_of_their_own_certificate() {
     for _ in 0..10 {
         let key = KeyAndRequest::generate("ann").expect("a key");
         let signing_request = key.request_der.clone().into();
-        let add =
-            wire::AddUserRequest { name: "ann".to_owned(), role: "admin".to_owned(), signing_request, lifetime: 0 };
+        let add = wire::AddUserRequest {
+            name: "ann".to_owned(),
+            role: "admin".to_owned(),
+            signing_request,
+            access_ends: None,
+            lifetime: 0,
+        };
         let old = cluster.member(&ann).await;
         let credentials = ClusterClient::new(old.clone()).add_user(add).await.expect("the response").into_inner();
         ann = Identity::assemble(key, credentials).expect("it fits");

@@ -115,6 +115,7 @@ async fn person(peers: &[Peer], name: &str) -> Identity {
         name: name.to_owned(),
         role: "admin".to_owned(),
         signing_request: key.request_der.clone().into(),
+        access_ends: None,
         lifetime: 0,
     };
     let credentials = leader(peers).await.cluster().add_user(request).await.expect("added").into_inner();

@@ -10,9 +10,12 @@ use roster_model::{
 };
 
 use super::Edit;
-use crate::state::{
-    AuthorityRecord, Grant, Holder, MAX_AUTHORITIES, MAX_REVOKED, MAX_TOKENS, MAX_USERS, Secret, Security, TokenRecord,
-    TokenRole, UserRecord, UserRole, command::Refusal,
+use crate::{
+    protocol::ACCESS_END,
+    state::{
+        AuthorityRecord, Grant, Holder, MAX_AUTHORITIES, MAX_REVOKED, MAX_TOKENS, MAX_USERS, Secret, Security,
+        TokenRecord, TokenRole, UserRecord, UserRole, command::Refusal,
+    },
 };
 
 impl Edit<'_> {
@@ -120,6 +123,11 @@ impl Edit<'_> {
             && let Some(user) = self.edit_security().users.get_mut(name)
         {
             user.expires = grant.expires;
+            if self.state.controllers_support(ACCESS_END) {
+                self.emit_cluster(Action::Update, || {
+                    format!("user {name} renewed a certificate until {}", grant.expires)
+                });
+            }
         }
         Ok(())
     }
@@ -186,6 +194,7 @@ impl Edit<'_> {
         role: UserRole,
         grant: &Grant,
         revokes_until: Option<Timestamp>,
+        access_ends: Option<Timestamp>,
     ) -> Result<(), Refusal> {
         self.refuse_uninitialised()?;
         let before = self.state.security.users.get(name).cloned();
@@ -199,7 +208,7 @@ impl Edit<'_> {
             self.revoke_until(holder.clone(), until)?;
         }
         let created = before.as_ref().map_or(self.at, |before| before.created);
-        let user = UserRecord { role, created, expires: grant.expires };
+        let user = UserRecord { role, created, expires: grant.expires, access_ends };
         self.put_grant(&holder, grant);
         self.edit_security().users.insert(name.to_owned(), user);
         self.emit_cluster(if before.is_none() { Action::Create } else { Action::Update }, || match before {
