@@ -155,6 +155,7 @@ impl Control for Api {
             (None, None) => {
                 let stack = version_gate::known_to_all(&state, checked_stack(request.stack)?)?;
                 let stack = partial_stack::select(stack, &request.services, request.prune)?;
+                let stack = images::resolve::local_pins::pin(&state, &self.broker, stack).await;
                 files::refuse_guesses(&Request::from_parts(metadata, extensions, ()), &stack)?;
                 self.vault.seal(&state, stack, true).await?
             }
@@ -189,6 +190,7 @@ impl Control for Api {
             None => {
                 let stack = version_gate::known_to_all(&state, checked_stack(request.stack)?)?;
                 let stack = partial_stack::select(stack, &request.services, request.prune)?;
+                let stack = images::resolve::local_pins::pin(&state, &self.broker, stack).await;
                 (self.vault.seal(&state, stack, false).await?, None)
             }
         };

@@ -43,6 +43,7 @@ pub mod overlay;
 mod p2p;
 mod partial_layer;
 mod peers;
+mod pinned;
 mod pipe;
 mod platform;
 mod progress;
@@ -182,7 +183,7 @@ impl ImageStore {
     /// its digits). Only the first lookup of an image reads the disk.
     pub async fn resolve(&self, reference: &str) -> Result<Option<Image>, ImageError> {
         let index = self.store.index();
-        match self.store.find(&index, reference)? {
+        match self.store.find_pinned(&index, reference)? {
             None => Ok(None),
             Some(id) => self.image(id).await,
         }
@@ -282,7 +283,7 @@ impl ImageStore {
         let before = self.store.index();
         let mut after = (*before).clone();
         self.store.remove_from(&mut after, reference)?;
-        let has = |index, image: &str| matches!(self.store.find(index, image), Ok(Some(_)));
+        let has = |index, image: &str| matches!(self.store.find_pinned(index, image), Ok(Some(_)));
         needed.retain(|image| has(&before, image) && !has(&after, image));
         Ok(needed)
     }

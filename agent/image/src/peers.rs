@@ -147,7 +147,7 @@ pub(super) async fn fetch(
         let fetched = p2p::fetch(store, identity, &source, &expected, &mut partial).await;
         // Until the call is dropped, the leader directs other nodes to this one.
         drop(call);
-        let problem = match fetched.map(|id| (id, store.find(&store.index(), reference))) {
+        let problem = match fetched.map(|id| (id, store.find_pinned(&store.index(), reference))) {
             Ok((id, Ok(Some(found)))) if id == found => {
                 info!(reference, node = source.node, "got the image from another node");
                 return Ok(id);
@@ -187,7 +187,7 @@ async fn load_relayed(
         .inspect_ok(|piece| expected.meter.count(piece.len()));
     // No origin is recorded: only the nodes that got the image first know whether a user supplied it.
     load(store, None, Vec::new(), pieces).await?;
-    store.find(&store.index(), reference)
+    store.find_pinned(&store.index(), reference)
 }
 
 fn pieces(rest: Streaming<wire::ImageAnswer>) -> impl Stream<Item = Result<Bytes, ImageError>> {

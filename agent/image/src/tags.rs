@@ -31,7 +31,7 @@ impl ImageStore {
         let id = blocking(move || {
             let writing = store.write_lock();
             let mut index = (*store.index()).clone();
-            let id = store.find(&index, &reference)?.ok_or_else(|| not_here(&reference))?;
+            let id = store.find_pinned(&index, &reference)?.ok_or_else(|| not_here(&reference))?;
             if index.name(&parsed, id, Some(Origin::Given)) {
                 store.replace_index(&writing, index)?;
             }
@@ -149,7 +149,7 @@ impl ImageStore {
     /// Returns the origin of a local image, by a name or its ID, or `None` if that is not present.
     pub fn origin(&self, reference: &str) -> Option<wire::ImageSeen> {
         let index = self.store.index();
-        let id = self.store.find(&index, reference).ok()??;
+        let id = self.store.find_pinned(&index, reference).ok()??;
         // No registry resolves an image's own ID, whether it stands alone or follows a name, as for a built service.
         let name = Name::parse(reference).ok().map(|name| name.to_string());
         let name = name.filter(|name| index.names.contains_key(name) && !name.ends_with(&format!("@{id}")));
@@ -168,7 +168,14 @@ impl ImageStore {
             .filter(|(_, image)| **image == id)
             .filter_map(|(name, _)| in_repository(name))
             .collect();
-        Some(wire::ImageSeen { reference: reference.to_owned(), given, digest, pushed, architectures: Vec::new() })
+        Some(wire::ImageSeen {
+            reference: reference.to_owned(),
+            given,
+            digest,
+            pushed,
+            architectures: Vec::new(),
+            id: id.to_string(),
+        })
     }
 
     /// Like [`Self::origin`], with the image's architecture, and this host's if it emulates that.

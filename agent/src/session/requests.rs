@@ -233,7 +233,8 @@ fn check_removal<S: Handlers>(
 ) -> Result<wire::ImagesSeen, Failure> {
     let in_use = images_in_use(wanted);
     let lost = services.lost_by_removal(&reference, in_use.iter().cloned().chain(needed).collect_set())?;
-    if !lost.is_disjoint(&in_use) {
+    let loses_pinned_tag = |image: &String| image.split_once('@').is_some_and(|(tag, _)| lost.contains(tag));
+    if !lost.is_disjoint(&in_use) || in_use.iter().any(loses_pinned_tag) {
         return Err(ImageError::InUse { reference }.into());
     }
     let images = lost.into_iter().map(|reference| wire::ImageSeen { reference, ..Default::default() });

@@ -110,6 +110,9 @@ pub const STACK_CONFLICTS: u32 = 8;
 /// The version that added the end of a user's access, and the events for users' renewals.
 pub const ACCESS_END: u32 = 8;
 
+/// The version that added `images` to `Command::Restart`.
+pub const LOCAL_PINS: u32 = 8;
+
 /// The version that added `project_sources` and `volume_files` to specs.
 pub const PROJECT_FILES: u32 = 8;
 

@@ -159,7 +159,7 @@ impl Containers for Api {
         let requester = requester(&request)?;
         let state = self.cluster.read();
         all_know(&state, CONTAINERS, "cannot do this")?;
-        let (command, services) = restart::command(&state, &request.into_inner().targets)?;
+        let (command, services) = restart::command(&state, &self.broker, &request.into_inner().targets).await?;
         let changed = self.cluster.change_for(requester, command).await?;
         Ok(Response::new(wire::RestartResponse { version: changed.version.0, services }))
     }

@@ -82,7 +82,10 @@ fn command(state: &ClusterState, change: Change) -> Result<(Command, BTreeSet<Se
         }
         Change::Restart(service) => {
             let services = BTreeSet::from([service.parse().map_err(invalid_id)?]);
-            (Command::Restart { services: services.clone(), tasks: BTreeSet::new() }, services)
+            (
+                Command::Restart { services: services.clone(), tasks: BTreeSet::new(), images: Default::default() },
+                services,
+            )
         }
         Change::Rollout(request) => rollouts::command(state, &request, String::new())?,
         Change::Availability(request) => {

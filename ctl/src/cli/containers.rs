@@ -35,6 +35,8 @@ TARGET is a service or a whole stack, whose replicas are replaced as in an updat
 delay of `update_config`. For a replica (web.2) or a task id, only that task is stopped, and it is replaced \
 immediately. Tasks that have exited or are waiting for a retry are restarted too.
 
+If the tag of a service without `build` was loaded or built again, restarting the whole service takes the new image.
+
 Waits until the new replicas are up; Ctrl-C only stops the wait.
 
 Examples:

@@ -69,6 +69,8 @@ pub enum Feature {
     SharedImages,
     /// Taking and restoring snapshots of volumes. No spec requires it.
     Snapshots,
+    /// The agent reports the IDs of images, and finds any image as `NAME@ID`. No spec requires it.
+    ImageIds,
     /// [`TaskSpec::volume_files`]
     VolumeFiles,
     /// Markers that distinguish a volume's data from another directory of the same name. No spec requires it.
@@ -87,7 +89,7 @@ pub enum Feature {
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 37] = [
+    pub const ALL: [Self; 38] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
@@ -117,6 +119,7 @@ impl Feature {
         Self::Secrets,
         Self::SentFiles,
         Self::SharedImages,
+        Self::ImageIds,
         Self::Snapshots,
         Self::VolumeFiles,
         Self::VolumeIdentity,
@@ -159,6 +162,7 @@ impl Feature {
             Self::Secrets => "secrets",
             Self::SentFiles => "sent_files",
             Self::SharedImages => "shared_images",
+            Self::ImageIds => "image_ids",
             Self::Snapshots => "snapshots",
             Self::VolumeFiles => "volume_files",
             Self::VolumeIdentity => "volume_identity",

@@ -19,6 +19,7 @@ mod files;
 mod health;
 pub(crate) mod host_ip;
 mod kernel;
+pub(crate) mod local_pin;
 mod logging;
 pub mod naming;
 mod networks;

@@ -67,6 +67,33 @@ fn an_image_on_one_node_is_enough() {
     cluster.down();
 }
 
+#[test]
+#[ignore = "needs root"]
+fn a_loaded_tag_is_pinned_until_an_apply_or_a_restart() {
+    let cluster = TestCluster::up(1, 1);
+    let directory = tempfile::tempdir().expect("a directory");
+    let build = |version: &str| {
+        fs::write(directory.path().join("Dockerfile"), format!("FROM {IMAGE}\nENV VERSION={version}\n")).unwrap();
+        cluster.ok(&["build", "-t", IMAGE, &directory.path().to_string_lossy()]);
+    };
+    let version_after = |command: &str, target: &str| {
+        cluster.ok(&[command, "--settle=0s", target]);
+        cluster.ok(&["exec", "web", "sh", "-c", "echo -n ${VERSION:-1}"])
+    };
+    let file = cluster.spec(&everywhere(IMAGE)).to_string_lossy().into_owned();
+    assert_eq!(version_after("apply", &file), "1");
+    build("2");
+    assert_eq!(version_after("restart", "web.h1"), "1");
+    assert_eq!(cluster.rctl(&["plan", &file]).code, 2);
+    assert_eq!(version_after("apply", &file), "2");
+    cluster.ok(&["image", "prune"]);
+    assert_eq!(version_after("rollback", "shop"), "1");
+    build("3");
+    assert_eq!(version_after("restart", "web"), "3");
+    assert_eq!(cluster.rctl(&["plan", &file]).code, 0);
+    cluster.down();
+}
+
 /// The hosts that have an image of that name, by image ID.
 fn holders(cluster: &TestCluster, name: &str) -> BTreeMap<String, Vec<String>> {
     let mut holders: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -107,6 +134,9 @@ fn two_nodes_keep_an_image_and_all_run_what_its_name_means_now() {
     cluster.until_nodes("Ready", &["h1", "h2", "h3", "h4"]);
     assert!(holders(&cluster, "shop:1").keys().eq(holding.keys()));
     cluster.until_running(4);
+    // Its new replica runs the same image as the others, until the service is restarted.
+    cluster.ok(&["exec", "web.h4", "sh", "-c", "test ! -e /version"]);
+    cluster.ok(&["restart", "--settle=0s", "web"]);
     assert_eq!(cluster.ok(&["exec", "web.h4", "cat", "/version"]), "second\n");
     cluster.ok(&["rm", "shop"]);
     cluster.apply(&everywhere("shop:1"));

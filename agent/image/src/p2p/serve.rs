@@ -91,7 +91,7 @@ impl ImageStore {
         ticket: String,
     ) -> Result<Option<Offered>, ImageError> {
         let port = self.offers.port.load(Ordering::Relaxed);
-        let is_here = self.store.find(&self.store.index(), reference)?.is_some();
+        let is_here = self.store.find_pinned(&self.store.index(), reference)?.is_some();
         if port == 0 || !(is_here || self.store.expected(reference).is_some()) {
             return Ok(None);
         }
@@ -191,7 +191,7 @@ impl ImageStore {
         loop {
             // Subscribe before checking the store, so that an image that completes in between is not missed.
             let expected = self.store.expected(reference).and_then(|expected| Some(expected.upgrade()?.watch()));
-            if self.store.find(&self.store.index(), reference)?.is_some() {
+            if self.store.find_pinned(&self.store.index(), reference)?.is_some() {
                 return Ok(Some(Sent::Here(self.saving(reference, "", &[], true).await?)));
             }
             let Some(mut inflight) = expected else { return Ok(None) };

@@ -262,7 +262,10 @@ impl<'a> Edit<'a> {
                 self.set_unmeasured(service, why.as_deref());
                 Ok(())
             }
-            Command::Restart { services, tasks } => self.restart(services, tasks),
+            Command::Restart { services, tasks, images } => {
+                images.iter().for_each(|(id, image)| self.renew_local_pin(id, image));
+                self.restart(services, tasks)
+            }
             Command::ChangeRollout { services, action, by } => self.change_rollout(services, *action, by),
             Command::Rebalance { services } => self.rebalance(services),
             Command::CreateNetwork { name, spec } => self.create_network(name, spec),

@@ -94,6 +94,9 @@ pub enum Command {
     Restart {
         services: BTreeSet<ServiceId>,
         tasks: BTreeSet<TaskId>,
+        /// New images for those of `services` that have a local pin.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        images: BTreeMap<ServiceId, String>,
     },
     /// Pauses, resumes or undoes the rollouts of all of the services, or none.
     ChangeRollout {

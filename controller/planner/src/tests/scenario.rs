@@ -387,7 +387,7 @@ impl Stage {
         let (slots, services): (Vec<&str>, Vec<&str>) = names.iter().partition(|name| name.contains('.'));
         let tasks = slots.iter().map(|slot| self.current(slot).id.clone()).collect();
         let services = services.iter().map(|name| service_id(name)).collect();
-        self.command(Command::Restart { services, tasks });
+        self.command(Command::Restart { services, tasks, images: Default::default() });
     }
 
     fn plan(&mut self) {

@@ -8,9 +8,14 @@ use roster_model::id::{ServiceId, TaskId};
 use tonic::Status;
 
 use super::targets;
+use crate::{api::images::resolve::local_pins, dispatch::broker::Broker};
 
 /// Returns the command and the services whose tasks it replaces.
-pub(super) fn command(state: &ClusterState, names: &[String]) -> Result<(Command, Vec<String>), Status> {
+pub(super) async fn command(
+    state: &ClusterState,
+    broker: &Arc<Broker>,
+    names: &[String],
+) -> Result<(Command, Vec<String>), Status> {
     let mut services: BTreeSet<ServiceId> = BTreeSet::new();
     let mut tasks: BTreeSet<TaskId> = BTreeSet::new();
     let mut touched: BTreeSet<ServiceId> = BTreeSet::new();
@@ -33,5 +38,6 @@ pub(super) fn command(state: &ClusterState, names: &[String]) -> Result<(Command
     }
     // Replicas of a service that is restarted as a whole need not be listed individually.
     tasks.retain(|task| state.tasks.get(task).is_none_or(|task| !services.contains(&task.service)));
-    Ok((Command::Restart { services, tasks }, touched.iter().map(ToString::to_string).collect()))
+    let images = local_pins::renewed(state, broker, &services).await;
+    Ok((Command::Restart { services, tasks, images }, touched.iter().map(ToString::to_string).collect()))
 }

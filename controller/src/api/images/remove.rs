@@ -23,7 +23,13 @@ pub(in crate::api) async fn remove(
 ) -> Result<Vec<String>, Status> {
     checked(&reference)?;
     let refused = |status: Status| Status::new(status.code(), format!("{} (nothing was removed)", status.message()));
-    let users = state.image_users();
+    let mut users = state.image_users();
+    // A pinned service also needs its tag, which its Compose file names.
+    for service in state.image_users().into_values().flatten() {
+        if let Some((tag, _)) = service.spec.local_pin() {
+            users.entry(tag).or_default().push(service);
+        }
+    }
     let check = wire::ImageRemoveCheck {
         reference: reference.clone(),
         needed: users.keys().map(|image| (*image).to_owned()).collect(),

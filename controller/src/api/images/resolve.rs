@@ -2,8 +2,10 @@
 //! apply.
 //!
 //! One node queries the registry, because the nodes know how to reach it. Guarantees: images that users loaded or built
-//! are left unpinned, at the cost of one query to the nodes; a registry timeout changes nothing, so the service keeps
-//! its current image.
+//! are left to [`local_pins`], at the cost of one query to the nodes; a registry timeout changes nothing, so the
+//! service keeps its current image.
+
+pub(in crate::api) mod local_pins;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -43,6 +45,8 @@ const SLOW_REGISTRY_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct Seen {
     pub(super) is_here: bool,
     pub(super) given: bool,
+    /// The IDs of the images that the reference means on the nodes.
+    pub(super) ids: BTreeSet<String>,
     /// The digests that the tag resolved to when nodes pulled it.
     digests: BTreeSet<String>,
     /// The digests with which nodes have pushed it. From then on, the registry decides what the tag means.
@@ -88,18 +92,18 @@ pub(in crate::api) async fn resolve(
 ) -> Result<wire::ResolveImagesResponse, Status> {
     let wire::ResolveImagesRequest { stack, images, settled, logins, always, variant } = request;
     let stack = StackName::new(stack).map_err(invalid_id)?;
+    let all: BTreeSet<&String> = images.values().filter(|image| !is_id(image)).collect();
+    let seen = look(broker, able(state), &all).await;
     let mut services = BTreeMap::new();
-    for (service, image) in images.into_iter().filter(|(_, image)| !is_id(image)) {
+    for (service, image) in images.iter().filter(|(_, image)| !is_id(image)) {
         let id = ServiceId::new(stack.clone(), ServiceName::new(service.as_str()).map_err(invalid_id)?);
         let current = state
             .services
             .get(&id)
             .filter(|service| emulated_variant(&service.spec) == variant)
-            .map(|service| service.spec.task.image.clone());
-        services.insert(service, (image, current));
+            .map(|service| current_image(&service.spec, &seen[image]).to_owned());
+        services.insert(service.clone(), (image.clone(), current));
     }
-    let all: BTreeSet<&String> = services.values().map(|(image, _)| image).collect();
-    let seen = look(broker, able(state), &all).await;
     let (services_of, seen_of, settled_of, logins_of) = (&services, &seen, &settled, &logins);
     let (variant, always_of) = (variant.as_str(), &always);
     let asked = all.into_iter().map(|image| async move {
@@ -165,6 +169,15 @@ pub(in crate::api) async fn resolve(
         }
     }
     Ok(answer)
+}
+
+/// The service's image without a local pin, which no registry knows. The pin stays if a pull has moved the tag, because
+/// the service does not run what the nodes have pulled.
+fn current_image<'a>(spec: &'a ServiceSpec, seen: &Seen) -> &'a str {
+    match spec.local_pin() {
+        Some((tag, id)) if seen.digests.is_empty() || seen.ids.contains(id) => tag,
+        _ => &spec.task.image,
+    }
 }
 
 /// The image's digest and architectures at its registry.
@@ -363,6 +376,7 @@ pub(super) async fn look(
             seen.holders.insert(node.clone(), image.architectures.iter().map(|it| normalize(it)).collect());
             seen.is_here = true;
             seen.given |= image.given;
+            seen.ids.extend(Some(image.id).filter(|id| !id.is_empty()));
             seen.pushed.extend(image.pushed);
             seen.digests.extend(Some(image.digest).filter(|digest| !digest.is_empty()));
         }

@@ -41,7 +41,12 @@ pub(super) async fn abandon_missing(
     }
     if !missing.is_empty() {
         forget(&api.cluster, &missing).await?;
-        api.cluster.change_for(requester.without_id(), Command::Restart { services: BTreeSet::new(), tasks }).await?;
+        api.cluster
+            .change_for(
+                requester.without_id(),
+                Command::Restart { services: BTreeSet::new(), tasks, images: Default::default() },
+            )
+            .await?;
     }
     Ok(missing)
 }

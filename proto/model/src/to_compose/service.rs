@@ -65,7 +65,7 @@ pub(super) fn map(spec: &ServiceSpec) -> Mapping {
     }
     out.put_document("depends_on", dependencies);
     // These keys come from the user and may contain dots, so they are not paths.
-    for (key, text) in extensions {
+    for (key, text) in extensions.iter().filter(|(key, _)| *key != crate::spec::local_pin::KEY) {
         let value = serde_json::from_str::<Value>(text).unwrap_or_else(|_| json!(text));
         out.document.extend((!is_empty(&value)).then(|| (key.clone(), value)));
         out.put_field(key, text);

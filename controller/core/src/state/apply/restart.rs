@@ -27,6 +27,19 @@ impl Edit<'_> {
         tasks.iter().try_for_each(|id| self.restart_task(id))
     }
 
+    /// The caller must restart the service, which gives the changed task spec its version.
+    pub(super) fn renew_local_pin(&mut self, id: &ServiceId, image: &str) {
+        let Some(service) = self.state.services.get(id) else { return };
+        // An apply may have changed the image since the leader looked up its tag.
+        if service.spec.local_pin().is_none() || service.spec.task.image.split('@').next() != image.split('@').next() {
+            return;
+        }
+        let mut next = Service::clone(service);
+        next.spec.set_local_image(image.to_owned());
+        (next.version, next.updated_at) = (self.version, self.at);
+        self.put_service(next);
+    }
+
     fn restart_service(&mut self, id: &ServiceId) -> Result<(), Refusal> {
         if self.state.services.get(id).is_some_and(|service| service.container.is_some()) {
             return self.start(id, false, true, None);

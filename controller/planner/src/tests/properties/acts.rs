@@ -229,13 +229,13 @@ pub(super) fn perform(world: &mut World, act: &Act) {
         }
         Act::Restart { service } => {
             let services = BTreeSet::from([service_id(SERVICES[service])]);
-            world.apply(Command::Restart { services, tasks: BTreeSet::new() });
+            world.apply(Command::Restart { services, tasks: BTreeSet::new(), images: Default::default() });
         }
         Act::RestartTask { task } => {
             let ids: Vec<TaskId> = world.state.tasks.keys().cloned().collect();
             if let Some(id) = ids.get(task % ids.len().max(1)) {
                 let tasks = BTreeSet::from([id.clone()]);
-                world.apply(Command::Restart { services: BTreeSet::new(), tasks });
+                world.apply(Command::Restart { services: BTreeSet::new(), tasks, images: Default::default() });
             }
         }
         Act::Rollout { service, action } => {

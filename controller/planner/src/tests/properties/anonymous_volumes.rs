@@ -83,7 +83,11 @@ impl Simulation {
             Step::Availability { node, availability } => _ = self.world.set_availability(NODES[node], availability),
             Step::Crash => self.end_tasks(TaskState::Running, TaskState::Failed),
             Step::Reject => {
-                _ = self.world.apply(Command::Restart { services: [service_id("db")].into(), tasks: [].into() })
+                _ = self.world.apply(Command::Restart {
+                    services: [service_id("db")].into(),
+                    tasks: [].into(),
+                    images: Default::default(),
+                })
             }
         }
         for _ in 0..14 {

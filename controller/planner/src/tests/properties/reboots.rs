@@ -64,8 +64,11 @@ fn perform(world: &mut World, node: &str, step: Step) {
             world.set_node(node, NodeState::Ready);
         }
         Step::Update => {
-            _ = world
-                .apply(Command::Restart { services: world.state.services.keys().cloned().collect(), tasks: [].into() })
+            _ = world.apply(Command::Restart {
+                services: world.state.services.keys().cloned().collect(),
+                tasks: [].into(),
+                images: Default::default(),
+            })
         }
         Step::Crash => {
             for task in tasks.iter().filter(|task| is_ready && task.service != service_id("web")) {

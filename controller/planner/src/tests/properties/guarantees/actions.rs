@@ -362,7 +362,7 @@ fn on_service(Simulation { world, hosts, .. }: &mut Simulation, service: Service
             Command::Scale { replicas: [(service, replicas.min(most))].into() }
         }
         ServiceAction::Rollout(action) => Command::ChangeRollout { services, action, by: "admin".to_owned() },
-        ServiceAction::Restart => Command::Restart { services, tasks: [].into() },
+        ServiceAction::Restart => Command::Restart { services, tasks: [].into(), images: Default::default() },
         ServiceAction::Stop => Command::Stop { services, grace: None },
         ServiceAction::Start => Command::Start { services, attended: false, restart: false, grace: None },
         ServiceAction::Remove => Command::RemoveService { service },
@@ -397,7 +397,9 @@ fn on_replica(
             let restarts = LocalRestarts { count, failures, at: world.now, cause: Cause::Signaled { signal: 9 } };
             (container.age, container.local_restarts) = (0, Some(restarts.into()));
         }
-        ReplicaAction::Restart => _ = world.apply(Command::Restart { services: [].into(), tasks: tasks() }),
+        ReplicaAction::Restart => {
+            _ = world.apply(Command::Restart { services: [].into(), tasks: tasks(), images: Default::default() })
+        }
         ReplicaAction::PauseBriefly => {
             _ = [true, false].map(|paused| world.apply(Command::SetPaused { tasks: tasks(), paused }))
         }
