@@ -26,6 +26,7 @@ With --data, the stack stops, and its volumes with `x-snapshots` return to the s
 Their present data is kept as a copy.
 
 Examples:
+  rctl rollback
   rctl rollback shop
   rctl rollback shop 5
   rctl rollback shop --data
@@ -80,9 +81,9 @@ pub struct History {
 
 #[derive(Debug, Args)]
 pub struct Rollback {
-    /// The stack
+    /// The stack [default: the project]
     #[arg(add = ArgValueCompleter::new(complete::stacks))]
-    pub stack: String,
+    pub stack: Option<String>,
     /// The revision number in `rctl history`
     #[arg(value_parser = clap::value_parser!(u32).range(1..), add = ArgValueCompleter::new(complete::revisions))]
     pub revision: Option<u32>,

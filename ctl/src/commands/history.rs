@@ -11,7 +11,7 @@ use roster_proto::wire;
 use roster_views::history::{DifferenceInfo, RevisionInfo};
 use tonic::{Code, Status};
 
-use super::{now, print, unknown, write_out};
+use super::{now, print, project, unknown, write_out};
 use crate::{
     cli::{Diff, History, Revisions},
     error::{Error, Outcome},
@@ -49,7 +49,7 @@ pub(super) async fn list(args: History, client: &mut Client) -> Result<Outcome, 
 pub(super) async fn diff(args: Diff, client: &mut Client) -> Result<Outcome, Error> {
     let (stack, revisions) = match args.revisions {
         Some(revisions) => (args.target, revisions),
-        None => (only_stack(client, &args.target).await?, args.target.parse().map_err(Error::Usage)?),
+        None => (default_stack(client, &args.target).await?, args.target.parse().map_err(Error::Usage)?),
     };
     let Revisions { before, after } = revisions;
     let request = wire::CompareRevisionsRequest { stack, before, after: after.unwrap_or_default() };
@@ -63,10 +63,15 @@ pub(super) async fn diff(args: Diff, client: &mut Client) -> Result<Outcome, Err
     Ok(Outcome::Done)
 }
 
-/// The name of the only stack; an error unless there is exactly one.
-async fn only_stack(client: &mut Client, typed: &str) -> Result<String, Error> {
+/// The project's stack if it is deployed, or else the only stack.
+async fn default_stack(client: &mut Client, typed: &str) -> Result<String, Error> {
     let services: Vec<ServiceView> = all(roster_client::services(client, Default::default()).await?.services)?;
     let mut stacks: BTreeSet<String> = services.iter().map(|view| view.id.stack.to_string()).collect_set();
+    if let Some(project) = project::current_if_readable()
+        && stacks.contains(project.name.as_str())
+    {
+        return Ok(project.name.to_string());
+    }
     match (stacks.pop_first(), stacks.is_empty()) {
         (Some(stack), true) => Ok(stack),
         _ => Err(Error::Usage(format!("which stack? Write `rctl diff STACK {typed}`"))),

@@ -18,8 +18,8 @@ use tonic::Code;
 use super::plain;
 use crate::{
     cli::{
-        Attach, Command, Commit, Cp, Debug, Diff, Events, Exec, Export, Incidents, Kill, Kind, Logs, Pause, Place,
-        PortForward, Ps, Restart, Rm, Rollout, Start, Stats, Stop, Top, Unpause,
+        Attach, Command, Commit, Cp, Debug, Diff, Events, Exec, Export, Fault, Incidents, Kill, KillFault, Kind, Logs,
+        Network, Pause, Place, PortForward, Ps, Restart, Rm, Rollout, Squeeze, Start, Stats, Stop, Top, Unpause,
     },
     error::Error,
     prompt,
@@ -134,6 +134,17 @@ async fn add_default(command: &mut Command, options: &ConnectOptions) -> Result<
     Ok(true)
 }
 
+/// The stack that a command names, or else the project's.
+pub(super) fn stack_or_current(named: Option<&str>) -> Result<String, Error> {
+    if let Some(stack) = named {
+        return Ok(stack.to_owned());
+    }
+    match current()? {
+        Some(project) => Ok(project.name.to_string()),
+        None => Err(Error::Usage("there is no Compose file here: name a STACK".to_owned())),
+    }
+}
+
 async fn default_target(project: Option<Outline>, options: &ConnectOptions) -> Result<String, Error> {
     let Some(Outline { name, .. }) = project else {
         return Err(Error::Usage(
@@ -188,6 +199,11 @@ fn targets(command: &mut Command) -> (Vec<&mut String>, Access) {
         | Command::Debug(Debug { target, .. })
         | Command::Commit(Commit { target, .. })
         | Command::PortForward(PortForward { target, .. }) => (vec![target], Change),
+        Command::Fault(Fault::Kill(KillFault { target, daemon: None }) | Fault::Squeeze(Squeeze { target, .. })) => {
+            (vec![target], Change)
+        }
+        Command::Network(Network::Why { service, .. }) => (vec![service], Read),
+        Command::Rebalance(args) => (args.services.iter_mut().collect(), if args.dry_run { Read } else { Change }),
         Command::Run(args) if !args.build => (vec![&mut args.service], Change),
         Command::Scale(args) => (args.replicas.iter_mut().map(|(service, _)| service).collect(), Change),
         Command::Cp(

@@ -11,7 +11,7 @@ use roster_model::{
 };
 use roster_proto::wire;
 
-use super::{apply, confirm, unknown, volume::revert, write_out};
+use super::{apply, confirm, plain, project, unknown, volume::revert, write_out};
 use crate::{
     cli::Rollback,
     error::{Error, Outcome},
@@ -19,7 +19,9 @@ use crate::{
 };
 
 pub(super) async fn run(args: Rollback, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
-    let mut earlier = wire::EarlierStack { stack: args.stack.clone(), revision: args.revision.unwrap_or_default() };
+    let stack = project::stack_or_current(args.stack.as_deref())?;
+    refuse_service(client, &stack).await?;
+    let mut earlier = wire::EarlierStack { stack: stack.clone(), revision: args.revision.unwrap_or_default() };
     let (mut volumes, mut reverts) = (roster_client::volumes(options).await?, Vec::new());
     if args.data {
         let found = volumes
@@ -50,16 +52,13 @@ pub(super) async fn run(args: Rollback, client: &mut Client, options: &ConnectOp
                 notice::warn(&format!("{} is not in revision {revision}, and stays stopped", service.service));
             }
         }
-        confirm(&args.sure, &format!("{effects}Stack {} stops, and starts again as revision {revision}.", args.stack))?;
+        confirm(&args.sure, &format!("{effects}Stack {stack} stops, and starts again as revision {revision}."))?;
         let reverted = tokio::select! {
-            reverted = stop_and_revert(&args.stack, &reverts, options) => reverted,
+            reverted = stop_and_revert(&stack, &reverts, options) => reverted,
             Ok(()) = tokio::signal::ctrl_c() => Ok(Outcome::Detached),
         };
         if !matches!(reverted, Ok(Outcome::Done)) {
-            notice::note(&format!(
-                "stack {0} may be stopped; `rctl rollback --data {0} {revision}` continues",
-                args.stack
-            ));
+            notice::note(&format!("stack {stack} may be stopped; `rctl rollback --data {stack} {revision}` continues"));
             return reverted;
         }
     }
@@ -76,6 +75,18 @@ pub(super) async fn run(args: Rollback, client: &mut Client, options: &ConnectOp
         apply::converged(client, (version, plan), args.waiting, args.quiet),
     )
     .await
+}
+
+/// Explains what to do if the name is a service's, and no stack's.
+async fn refuse_service(client: &Client, name: &str) -> Result<(), Error> {
+    let services = plain::listed(client, false).await?;
+    let is_stack = services.iter().any(|view| view.id.stack.as_str() == name);
+    if !is_stack && services.iter().any(|view| view.id.name.as_str() == name || view.id.to_string() == name) {
+        return Err(Error::Usage(format!(
+            "{name} is a service, and `rctl rollback` takes a stack: `rctl rollout undo {name}` rolls back one service"
+        )));
+    }
+    Ok(())
 }
 
 /// The whole stack stops first, so that no version of its code runs against the data of another.

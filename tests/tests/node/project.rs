@@ -76,6 +76,11 @@ fn names_mean_the_services_of_the_project() {
     for line in ["logs", "why", "top", "restart"] {
         assert!(!blog.ok(line).contains("todo"));
     }
+    for line in ["network why db blog", "rebalance db", "fault squeeze db.1 --cpus 0.5 --for 1s", "diff 1..1"] {
+        assert!(!blog.ok(line).contains("todo"));
+    }
+    assert!(blog.rctl("rollback").stderr.contains("stack blog has no earlier revision"));
+    assert!(blog.rctl("rollback db").stderr.contains("`rctl rollout undo db`"));
     // One of the services has the project's name.
     assert_eq!(blog.ok("stop").lines().filter(|line| line.starts_with("blog/")).count(), 2);
     assert_eq!(blog.ok("services -q --filter stopped=false"), "todo/blog\ntodo/db\n");
