@@ -143,6 +143,7 @@ const METHODS: &[Method] = &[
     row("Library/Search", Kind::Agents, Operators, "search registries"),
     row("Library/Lookup", Kind::Agents, Operators, "query registries"),
     row("Library/Prune", Kind::Agents, Operators, "change images"),
+    row("Library/PlanPrune", Kind::Agents, Operators, "change images"),
     row("Library/PruneSelected", Kind::Agents, Operators, "change images"),
     row("Live/Open", Kind::Once, Operators, "enter containers or copy files"),
     row("Local/Init", Kind::Own, LocalRoot, "initialise a cluster"),

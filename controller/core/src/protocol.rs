@@ -113,6 +113,9 @@ pub const ACCESS_END: u32 = 8;
 /// The version that added `images` to `Command::Restart`.
 pub const LOCAL_PINS: u32 = 8;
 
+/// The version that added `Command::NoteImagePrune`.
+pub const PRUNE_EVENTS: u32 = 8;
+
 /// The version that added `project_sources` and `volume_files` to specs.
 pub const PROJECT_FILES: u32 = 8;
 

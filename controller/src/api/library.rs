@@ -16,7 +16,9 @@ use super::{
 };
 use crate::{
     auth::access_of,
+    cluster::Requester,
     dispatch::broker::{AskError, AskErrors, Part},
+    forward::requester,
 };
 
 #[tonic::async_trait]
@@ -133,26 +135,41 @@ impl Library for Api {
     }
 
     async fn prune(&self, request: Request<wire::PruneImagesRequest>) -> Reply<wire::PruneImagesResponse> {
+        let requester = requester(&request)?;
         let wire::PruneImagesRequest { nodes, all } = request.into_inner();
         let nodes = images::nodes(&self.cluster.read(), &nodes)?;
-        self.prune_on(&nodes, wire::ImagePrune { all, ..Default::default() }).await
+        self.prune_on(requester, &nodes, wire::ImagePrune { all, ..Default::default() }).await
+    }
+
+    async fn plan_prune(&self, request: Request<wire::PlanPruneRequest>) -> Reply<wire::PlanPruneResponse> {
+        let state = self.cluster.read();
+        let nodes = images::nodes(&state, &request.get_ref().nodes)?;
+        let local_tags = images::remove::prune::local_tags(&state, &self.broker, &nodes).await?;
+        Ok(Response::new(wire::PlanPruneResponse { local_tags }))
     }
 
     async fn prune_selected(
         &self,
         request: Request<wire::PruneSelectedImagesRequest>,
     ) -> Reply<wire::PruneImagesResponse> {
+        let requester = requester(&request)?;
         let wire::PruneSelectedImagesRequest { images: selected, all } = request.into_inner();
         let nodes = images::nodes(&self.cluster.read(), &[])?;
         let ids = images::list(&self.broker, &nodes).await?.into_iter().map(|image| image.id);
         // An older agent ignores `only`, so the other images are also listed as used.
         let in_use = ids.filter(|id| !selected.contains(id)).collect();
-        self.prune_on(&nodes, wire::ImagePrune { all, in_use, only: Some(wire::ImageIds { ids: selected }) }).await
+        self.prune_on(requester, &nodes, wire::ImagePrune { all, in_use, only: Some(wire::ImageIds { ids: selected }) })
+            .await
     }
 }
 
 impl Api {
-    async fn prune_on(&self, nodes: &[NodeId], mut prune: wire::ImagePrune) -> Reply<wire::PruneImagesResponse> {
+    async fn prune_on(
+        &self,
+        requester: Requester,
+        nodes: &[NodeId],
+        mut prune: wire::ImagePrune,
+    ) -> Reply<wire::PruneImagesResponse> {
         prune.in_use.extend(images::in_use(&self.cluster.read())?);
         let answers = nodes.iter().map(|node| async {
             let mut answer = self.broker.ask(node, AgentRequest::ImagePrune(prune.clone())).await?;
@@ -168,6 +185,9 @@ impl Api {
                 Ok(node) => pruned.push(node),
                 Err(error) => errors.push(error),
             }
+        }
+        if prune.all {
+            images::remove::prune::record(&self.cluster, requester, &pruned).await;
         }
         if errors.is_empty() {
             return Ok(Response::new(wire::PruneImagesResponse { nodes: pruned }));

@@ -128,7 +128,8 @@ Examples:
     },
     /// Remove untagged images, such as those left by builds
     #[command(after_help = "\
-Images that a service on the node needs are kept.
+Images that a service on the node needs are kept. With --all, lists the images that no registry has, and asks on a \
+terminal.
 
 Examples:
   rctl image prune
@@ -137,9 +138,9 @@ Examples:
         /// Also remove tagged images and the build cache
         #[arg(short, long)]
         all: bool,
-        /// No effect: this command never asks for confirmation
-        #[arg(short = 'f', long = "force", visible_short_alias = 'y', visible_alias = "yes")]
-        _force: bool,
+        /// Do not ask for confirmation
+        #[arg(short, long, visible_short_alias = 'y', visible_alias = "yes")]
+        force: bool,
         #[command(flatten)]
         nodes: Nodes,
     },

@@ -32,7 +32,12 @@ pub(super) async fn run(args: Image, client: &mut Client, options: &ConnectOptio
         }
         Image::History { reference } => library::history(reference, options).await?,
         Image::Save { reference, output, node } => library::save(reference, output, node, options).await?,
-        Image::Prune { all, nodes, .. } => library::prune(all, nodes.nodes, options).await?,
+        Image::Prune { all, nodes, force } => {
+            if all {
+                library::confirm_prune_all(&nodes.nodes, force, options).await?;
+            }
+            library::prune(all, nodes.nodes, options).await?;
+        }
         Image::Load { file, nodes } => load(&file, nodes, None, client).await?,
         Image::Import { file, name, change, message, nodes } => {
             let import = wire::ImportImage {

@@ -272,3 +272,24 @@ fn filtered_events_are_grouped_only_on_a_terminal() {
     assert_eq!(grouped.rctl.code(), Some(0));
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn pruning_all_images_lists_the_only_copies_and_asks() {
+    let cluster = Cluster::start();
+    let project = Project::new(&cluster, &format!("name: p\nservices: {{db: {{image: roster-hello, {IDLE}}}}}"));
+    project.write("Dockerfile", "FROM roster-hello\nENV A=1\n");
+    project.ok("apply");
+    project.ok("build -t grader:1 .");
+    let mut asked = project.on_terminal("image prune -a");
+    asked.until("[y/N]");
+    assert!(asked.shown().contains("grader:1") && !asked.shown().contains("roster-hello"), "{}", asked.shown());
+    asked.type_in(b"\n");
+    assert_eq!(asked.rctl.code(), Some(1));
+
+    let script = project.rctl("image prune -a");
+    assert!(script.code == 0 && script.stderr.contains("pulled again: grader:1"), "{script:?}");
+    assert!(!project.ok("image ls").contains("grader"));
+    assert!(project.ok("events").contains("including grader:1 (by "));
+    cluster.down();
+}

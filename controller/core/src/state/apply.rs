@@ -142,6 +142,7 @@ impl ClusterState {
             | Command::PutGrant { .. }
             | Command::ConfirmGrant { .. }
             | Command::NoteSignal { .. }
+            | Command::NoteImagePrune { .. }
             | Command::ReadmitNode { .. }
             | Command::PutUser { .. }
             | Command::RemoveUser { .. }
@@ -319,6 +320,14 @@ impl<'a> Edit<'a> {
             Command::SetNodeFenced { node } => self.set_node_fenced(node),
             Command::SetNodeOverdue { node } => self.set_node_overdue(node),
             Command::NoteShutdown { node, stopping } => self.note_shutdown(node, stopping),
+            Command::NoteImagePrune { count, tags } => {
+                self.changed = true;
+                self.emit_cluster(Action::Remove, || match tags.is_empty() {
+                    true => format!("unused images are pruned ({count})"),
+                    false => format!("unused images are pruned ({count}), including {}", tags.join(", ")),
+                });
+                Ok(())
+            }
             Command::NoteSignal { tasks, signal } => {
                 self.note_signal(tasks, signal);
                 Ok(())

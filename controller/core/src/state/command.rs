@@ -439,6 +439,11 @@ pub enum Command {
         holder: Holder,
         serial: String,
     },
+    /// Records an event: a user has pruned `count` images. `tags` has some of their names.
+    NoteImagePrune {
+        count: usize,
+        tags: Vec<String>,
+    },
     /// Records an event: a user has sent this signal to the tasks.
     NoteSignal {
         tasks: BTreeSet<TaskId>,

@@ -1,5 +1,7 @@
 //! `image rm`. Every node checks the removal before any node carries it out, so a refusal removes nothing.
 
+pub(in crate::api) mod prune;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

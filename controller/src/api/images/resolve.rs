@@ -50,7 +50,7 @@ pub(super) struct Seen {
     /// The digests that the tag resolved to when nodes pulled it.
     digests: BTreeSet<String>,
     /// The digests with which nodes have pushed it. From then on, the registry decides what the tag means.
-    pushed: BTreeSet<String>,
+    pub(super) pushed: BTreeSet<String>,
     /// The nodes that have it, with the architectures that each reports. An older agent reports none.
     pub(super) holders: BTreeMap<NodeId, Architectures>,
     /// The nodes that said whether they have it.

@@ -10,13 +10,16 @@ use serde_json::{Map, Value, json};
 use super::report;
 use crate::{
     cli::{Document, Shape},
-    commands::{containers::files, distribution::warn_of, print_shaped, write_out},
+    commands::{containers::files, distribution::warn_of, print_shaped, unknown, write_out},
     error::Error,
+    prompt,
     render::{
         Format,
         list::{bytes, short},
+        notice,
         table::{Table, clean, cut},
     },
+    terminal,
 };
 
 /// Maximum number of characters of an instruction in the table.
@@ -119,6 +122,30 @@ pub(super) async fn save(
     let request = wire::SaveImageRequest { reference, node: node.unwrap_or_default() };
     let archive = roster_client::library(options).await?.save(request).await?.into_inner();
     files::save(archive, |piece| piece.data, output).await
+}
+
+/// Unlike the other prunes, this one needs no `--force` in a script, because earlier releases did not.
+pub(super) async fn confirm_prune_all(nodes: &[String], force: bool, options: &ConnectOptions) -> Result<(), Error> {
+    match roster_client::library(options).await?.plan_prune(wire::PlanPruneRequest { nodes: nodes.to_vec() }).await {
+        Ok(plan) if plan.get_ref().local_tags.is_empty() => {}
+        Ok(plan) => notice::warn(&format!(
+            "no registry has these unused images, so they cannot be pulled again: {}",
+            clean(&plan.get_ref().local_tags.join(", "))
+        )),
+        // An older controller, or one unresponsive node, must not keep the user from freeing space.
+        Err(status) => {
+            let error = unknown(status, "list them");
+            notice::warn(&format!("cannot tell which images no registry has: {error}"));
+        }
+    }
+    if force || !terminal::is_attended() {
+        return Ok(());
+    }
+    match prompt::is_confirmed("Remove the unused images of all users, and the build cache?") {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(Error::Usage("nothing was done".to_owned())),
+        Err(error) => Err(Error::io("cannot read the answer", error)),
+    }
 }
 
 pub(in crate::commands) async fn prune(
