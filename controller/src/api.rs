@@ -27,6 +27,7 @@ mod mount_passwords;
 mod networks;
 mod node_history;
 mod node_removal;
+mod owners;
 mod pages;
 mod partial_stack;
 mod placement;
@@ -142,7 +143,6 @@ impl Control for Api {
 
     async fn plan(&self, request: Request<wire::PlanRequest>) -> Reply<wire::PlanResponse> {
         let state = read(&self.cluster, &request).await?;
-        let user = requester(&request)?.name();
         let (metadata, extensions, request) = request.into_parts();
         let (is_file, is_rollback) = (request.stack.is_some(), request.earlier.is_some());
         let is_trusted = !files::is_viewer(&extensions);
@@ -167,9 +167,7 @@ impl Control for Api {
         if is_file || is_rollback {
             add_apply_rules(&mut found, &state, is_rollback);
         }
-        let warning = if is_file { history::other_user(&state, &stack.name, &user) } else { None };
-        let mut response =
-            self.plan_of(Arc::clone(&state), stack, request.prune, found, request.choices, warning).await?;
+        let mut response = self.plan_of(Arc::clone(&state), stack, request.prune, found, request.choices).await?;
         if let Some(plan) = &mut response.plan {
             volumes::anonymous::warn_of_earlier_data(&self.broker, &state, plan).await;
         }
@@ -199,9 +197,10 @@ impl Control for Api {
         let (prune, base) = (request.prune, request.base.map(Version));
         let mut found = self.findings(&state, &stack, true).await;
         add_apply_rules(&mut found, &state, again.is_some());
+        found.project = owners::checked_project(&state, request.project)?;
         let command = Command::PutStack { stack: stack.clone(), prune, base, record, found: Box::new(found.clone()) };
         // Run both concurrently, so that the rollout does not wait for the plan that describes it.
-        let plan = self.plan_of(state, stack, prune, found, false, None);
+        let plan = self.plan_of(state, stack, prune, found, false);
         let (plan, changed) = tokio::join!(plan, self.cluster.change_for(requester, command));
         let changed = changed?;
         Ok(Response::new(wire::ApplyResponse { version: changed.version.0, plan: plan?.plan }))
@@ -222,6 +221,11 @@ impl Control for Api {
     async fn revisions(&self, request: Request<wire::RevisionsRequest>) -> Reply<wire::RevisionsResponse> {
         let state = read(&self.cluster, &request).await?;
         history::list(&self.cluster, state, request.into_inner().stack).await
+    }
+
+    async fn stack_owners(&self, request: Request<wire::StackOwnersRequest>) -> Reply<wire::StackOwnersResponse> {
+        let state = read(&self.cluster, &request).await?;
+        owners::list(&state, request.get_ref(), &requester(&request)?.name()).map(Response::new)
     }
 
     async fn compare_revisions(

@@ -28,6 +28,7 @@ mod manual;
 mod network;
 mod node;
 mod node_list;
+mod ownership;
 mod placement;
 mod plain;
 mod port_forward;

@@ -91,6 +91,7 @@ const METHODS: &[Method] = &[
     row("Control/Downloads", Kind::Agents, Viewers, "see image downloads"),
     row("Control/PutService", Kind::Change, Operators, "change services"),
     row("Control/Revisions", Kind::Read, Viewers, "see the revision history"),
+    row("Control/StackOwners", Kind::Read, Viewers, "see the revision history"),
     row("Control/CompareRevisions", Kind::Read, Viewers, "see the revision history"),
     row("Control/RemoveStack", Kind::Change, Operators, "remove stacks"),
     row("Control/RemoveService", Kind::Change, Operators, "remove services"),

@@ -116,6 +116,9 @@ pub const LOCAL_PINS: u32 = 8;
 /// The version that added `Command::NoteImagePrune`.
 pub const PRUNE_EVENTS: u32 = 8;
 
+/// The version that added the projects from which users have applied a stack.
+pub const STACK_PROJECTS: u32 = 8;
+
 /// The version that added `project_sources` and `volume_files` to specs.
 pub const PROJECT_FILES: u32 = 8;
 

@@ -28,14 +28,6 @@ pub(super) fn record(
     all_know.then(|| Record::new(stack, by, again)).transpose().map_err(unreadable)
 }
 
-/// A warning if the stack's latest revision is another user's: two people may have directories of the same name.
-pub(super) fn other_user(state: &ClusterState, stack: &StackName, user: &str) -> Option<String> {
-    let by = &state.history.get(stack)?.revisions.last()?.record.by;
-    (by != user).then(|| {
-        format!("stack {stack} was last applied by {by}; if this is another project, give it its own name with -p NAME")
-    })
-}
-
 fn unreadable(error: io::Error) -> Status {
     Status::internal(format!("the stack's history cannot be read or written: {error}"))
 }

@@ -14,7 +14,6 @@ use roster_model::{
     choice::Choice,
     collect::CollectBTree,
     id::{NodeId, ServiceId},
-    report::ServiceAction,
     spec::{Mode, StackSpec},
 };
 use roster_proto::wire::{self, preview_request::Change};
@@ -25,8 +24,7 @@ use super::{Api, filter::Selection, rollouts, validate};
 use crate::status::{invalid_id, malformed, refused};
 
 impl Api {
-    /// Runs on a blocking thread: planning a large stack takes many rounds. `warning` is added to the first service that
-    /// changes.
+    /// Runs on a blocking thread: planning a large stack takes many rounds.
     pub(super) async fn plan_of(
         &self,
         state: Arc<ClusterState>,
@@ -34,7 +32,6 @@ impl Api {
         prune: bool,
         found: Findings,
         with_choices: bool,
-        warning: Option<String>,
     ) -> Result<wire::PlanResponse, Status> {
         let now = self.cluster.now();
         let planned = blocking(move || {
@@ -43,14 +40,7 @@ impl Api {
             Ok::<_, Refusal>((plan, choices))
         })
         .await;
-        let (mut plan, choices) = planned.map_err(refused)?;
-        if let Some(service) = plan
-            .services
-            .iter_mut()
-            .find(|service| matches!(service.action, ServiceAction::Create | ServiceAction::Update))
-        {
-            service.warnings.extend(warning);
-        }
+        let (plan, choices) = planned.map_err(refused)?;
         Ok(wire::PlanResponse {
             plan: Some(plan.into()),
             choices: to_wire(choices),

@@ -20,7 +20,7 @@ use roster_model::{
 use roster_views::plan::PlanView;
 
 use self::{rollback::Rollback, sources::Sources};
-use super::{converge, now, write_out};
+use super::{converge, now, ownership::ApplyGuard, write_out};
 use crate::{
     cli::{Apply, Plan, Reveal, Waiting},
     error::{Error, Outcome},
@@ -37,6 +37,7 @@ pub(super) async fn plan(args: Plan, options: &ConnectOptions) -> Result<Outcome
     let mut sources = Sources::from_arguments(&args.spec)?;
     let transport = roster_client::connected(options).await?;
     let mut client = roster_client::control_over(transport.clone());
+    ApplyGuard::new(&sources.loaded).warn(&client).await?;
     sources.prepare(Purpose::Plan, false, &mut client, options).await?;
     let (wanted, loaded) = (sources.wanted(), &sources.loaded);
     let plan = request_plan(&mut client, &wanted, args.spec.prune).await?;
@@ -57,6 +58,8 @@ pub(super) async fn apply(args: Apply, options: &ConnectOptions) -> Result<Outco
             "an anonymous volume that was written to keeps its data: `rctl rm --volumes` deletes a stack's volumes",
         );
     }
+    let mut guard = ApplyGuard::new(&sources.loaded);
+    guard.confirm(&client).await?;
     sources.prepare(Purpose::Apply, args.quiet, &mut client, options).await?;
     let (wanted, loaded) = (sources.wanted(), &sources.loaded);
     let mut unchecked = None;
@@ -66,6 +69,7 @@ pub(super) async fn apply(args: Apply, options: &ConnectOptions) -> Result<Outco
         args.spec.prune,
         (!args.quiet).then_some(args.spec.reveal),
         (!args.no_snapshot).then(|| roster_client::volumes_over(transport.clone())),
+        Some(guard),
         async |plan| {
             if unchecked.is_none() {
                 let report =
@@ -124,12 +128,16 @@ pub(super) async fn plan_and_apply(
     prune: bool,
     reveal: Option<Reveal>,
     mut snapshot_client: Option<Volumes>,
+    mut guard: Option<ApplyGuard>,
     mut look: impl AsyncFnMut(&StackPlan),
 ) -> Result<(Version, StackPlan), Error> {
     let (mut tries, mut printed, mut is_confirmed) = (0, None, false);
     loop {
         tries += 1;
         let plan = request_plan(client, wanted, prune).await?;
+        if let Some(guard) = &mut guard {
+            guard.confirm(client).await?;
+        }
         look(&plan).await;
         if matches!(wanted, Wanted::Earlier(_)) && tries == 1 {
             warn_of_rollback(&plan);
@@ -161,7 +169,8 @@ pub(super) async fn plan_and_apply(
             print("Taking a snapshot of the data first; --no-snapshot skips that.");
             take_snapshots(&mut volumes, &plan, |taken| print(&render::volumes::snapshot(taken))).await?;
         }
-        match apply_plan(client, wanted, prune, plan.base).await.map_err(Error::from) {
+        let project = guard.as_ref().map(|guard| guard.project.clone());
+        match apply_plan(client, wanted, prune, plan.base, project).await.map_err(Error::from) {
             Ok(version) => return Ok((version, plan)),
             Err(Error::Stale(_)) if tries < MAX_PLANS => {}
             Err(error) => return Err(error),

@@ -1,6 +1,8 @@
 //! `ps`, `services`.
 
-use roster_client::{Client, ConnectOptions, all, diagnosis, lookup};
+use std::collections::BTreeMap;
+
+use roster_client::{Client, ConnectOptions, all, diagnosis, lookup, owners};
 use roster_model::{
     cause::Cause,
     collect::CollectBTree,
@@ -14,9 +16,12 @@ use roster_views::{service::ServiceInfo, task::TaskView};
 
 use super::{fault, node_list::problems_behind, note_if_empty, now, print_listing, volume::copies};
 use crate::{
-    cli::{Ps, Services},
+    cli::{Listing, Ps, Services},
     error::{Error, Outcome},
-    render::{self, list, notice, rollout, screen, table::clean},
+    render::{
+        self, list, notice, rollout, screen,
+        table::{Table, clean},
+    },
 };
 
 pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
@@ -39,7 +44,13 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOp
     let node_problems =
         if args.listing.is_for_people() { problems_behind(client, &tasks).await } else { String::new() };
     let waiting = copies::waiting(&tasks);
-    print_listing(&args.listing, tasks, |task| TaskView::from(task), |tasks, wide| list::tasks(tasks, wide, now()))?;
+    let users = users(&args.listing, client).await?;
+    print_listing(
+        &args.listing,
+        tasks,
+        |task| TaskView::from(task),
+        |tasks, wide| with_users(list::tasks(tasks, wide, now()), &users),
+    )?;
     if args.listing.is_for_people() {
         anstream::eprint!("{node_problems}");
         preparations.iter().for_each(|line| anstream::eprintln!("{}", screen::wrapped(line)));
@@ -101,12 +112,26 @@ async fn preparations(client: &Client, filter: wire::Filter, tasks: &mut [Task])
 pub(super) async fn services(args: Services, client: &mut Client) -> Result<Outcome, Error> {
     let request = wire::ListServicesRequest { filter: Some(lookup::by_stack(args.stack)), containers: false };
     let services: Vec<ServiceView> = all(roster_client::services(client, request).await?.services)?;
+    let users = users(&args.listing, client).await?;
     note_if_empty(&args.listing, &services, "no services; `rctl apply` creates some");
     print_listing(
         &args.listing,
         services,
         |view| ServiceInfo::new(view, false),
-        |services, wide| list::services(services, wide, now()),
+        |services, wide| with_users(list::services(services, wide, now()), &users),
     )?;
     Ok(Outcome::Done)
+}
+
+/// The users to show, by stack.
+async fn users(listing: &Listing, client: &Client) -> Result<BTreeMap<String, String>, Error> {
+    Ok(if listing.is_for_people() { owners::users_if_several(client).await? } else { BTreeMap::new() })
+}
+
+/// The table's first column must be the stack.
+fn with_users(mut table: Table, users: &BTreeMap<String, String>) -> Table {
+    if !users.is_empty() {
+        table.insert_column("USER", |stack| users.get(stack).map_or("-", String::as_str).into());
+    }
+    table
 }

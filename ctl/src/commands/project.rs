@@ -3,10 +3,13 @@
 //! It is the default target, and a name that several stacks have means the project's service. A name that only another
 //! stack has still means that one, as scripts expect, but not silently.
 
-use std::io::{self, IsTerminal};
+use std::{
+    collections::BTreeMap,
+    io::{self, IsTerminal},
+};
 
 use Access::{Change, Read};
-use roster_client::{ConnectOptions, lookup};
+use roster_client::{ConnectOptions, lookup, owners};
 use roster_compose::{
     Options,
     outline::{Outline, outline},
@@ -15,16 +18,15 @@ use roster_model::id::ServiceId;
 use roster_proto::wire;
 use tonic::Code;
 
-use super::plain;
+use super::{ownership, plain};
 use crate::{
     cli::{
-        Attach, Command, Commit, Cp, Debug, Diff, Events, Exec, Export, Fault, Incidents, Kill, KillFault, Kind, Logs,
-        Network, Pause, Place, PortForward, Ps, Restart, Rm, Rollout, Squeeze, Start, Stats, Stop, Top, Unpause,
+        Attach, Command, Commit, Cp, Debug, Diff, Events, Exec, Export, Fault, ImportVolume, Incidents, Kill,
+        KillFault, Kind, Logs, MoveVolume, Network, Pause, Place, PortForward, Ps, RemoveVolumes, Restart,
+        RevertVolume, Rm, Rollout, SnapshotVolume, Squeeze, Start, Stats, Stop, Top, Unpause, Volume,
     },
     error::Error,
-    prompt,
     render::notice,
-    terminal,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,63 +52,93 @@ pub(super) fn compose_options() -> Options {
     Options { environment: Options::process_environment(), ..Options::default() }
 }
 
-/// Adds the default target, and the project's name to ambiguous ones.
+/// Adds the default target, and the project's name to ambiguous ones. Asks before a change to what may be the wrong stack.
 pub(super) async fn resolve_targets(command: &mut Command, options: &ConnectOptions) -> Result<(), Error> {
-    if add_default(command, options).await? {
+    let mut warnings = BTreeMap::new();
+    if !add_default(command, options).await? {
+        warnings = qualify(targets(command).0, options).await?;
+    }
+    let Some(changed) = changed_stacks(command)? else {
+        ownership::warn(&warnings, None);
+        return Ok(());
+    };
+    for (stack, warning) in owners::warnings(&roster_client::control(options).await?, changed, None).await? {
+        warnings.entry(stack).and_modify(|first| *first = format!("{warning}; {first}")).or_insert(warning);
+    }
+    if warnings.is_empty() {
         return Ok(());
     }
-    let (mut names, access) = targets(command);
+    ownership::confirm(&warnings, current_if_readable().as_ref().map(|project| project.name.as_str()))
+}
+
+/// Selects the stacks that the command changes, enters or removes. An apply has its own [`ownership::ApplyGuard`].
+fn changed_stacks(command: &mut Command) -> Result<Option<wire::StackOwnersRequest>, Error> {
+    let mut request = wire::StackOwnersRequest::default();
+    match command {
+        Command::Rollback(args) if !args.dry_run => {
+            request = owners::by_stack(&stack_or_current(args.stack.as_deref())?)
+        }
+        // An image may have the name of a stack.
+        Command::Run(args) if !args.build => request.services.push(args.service.clone()),
+        Command::Volume(
+            Volume::Rm(RemoveVolumes { names, .. })
+            | Volume::Revert(RevertVolume { names, .. })
+            | Volume::Adopt { names, .. },
+        ) => request.volumes.clone_from(names),
+        Command::Volume(
+            Volume::Move(MoveVolume { name, dry_run: false, .. })
+            | Volume::Import(ImportVolume { name, .. })
+            | Volume::Snapshot(SnapshotVolume { volume: name, .. }),
+        ) => request.volumes.push(name.clone()),
+        _ => match targets(command) {
+            (names, Change) => request.targets.extend(names.into_iter().map(|name| name.clone())),
+            (_, Read) => return Ok(None),
+        },
+    }
+    Ok(Some(request))
+}
+
+/// Adds the project's name to ambiguous names. Returns a warning for each other stack that a name means.
+async fn qualify(mut names: Vec<&mut String>, options: &ConnectOptions) -> Result<BTreeMap<String, String>, Error> {
+    let mut warnings = BTreeMap::new();
     names.retain(|name| !name.contains('/'));
     if names.is_empty() {
-        return Ok(());
+        return Ok(warnings);
     }
     let project = match current() {
         Ok(Some(project)) => project,
-        Ok(None) => return Ok(()),
+        Ok(None) => return Ok(warnings),
         Err(_) => {
             notice::note("the Compose file has errors (see `rctl config`), so names are looked up in all stacks");
-            return Ok(());
+            return Ok(warnings);
         }
     };
     names.retain(|name| project.services.is_empty() || project.services.contains_key(service_name(name)));
     if names.is_empty() {
-        return Ok(());
+        return Ok(warnings);
     }
     let services = plain::listed(&roster_client::control(options).await?, false).await?;
     for name in names {
         let named: Vec<&ServiceId> =
             services.iter().map(|view| &view.id).filter(|id| id.name.as_str() == service_name(name)).collect();
         match named[..] {
-            [only] if only.stack != project.name => warn_of_other_stack(&project, only, access)?,
+            [only] if only.stack != project.name => {
+                let warning = format!(
+                    "{0} means {only} of another stack, because this project's {1}/{0} is not deployed",
+                    only.name, project.name
+                );
+                warnings.insert(only.stack.to_string(), warning);
+            }
             [_, _, ..] if named.iter().any(|id| id.stack == project.name) => *name = format!("{}/{name}", project.name),
             _ => {}
         }
     }
-    Ok(())
+    Ok(warnings)
 }
 
 /// `web` for `web.2`.
 fn service_name(target: &str) -> &str {
     target.split_once('.').map_or(target, |(service, _)| service)
-}
-
-fn warn_of_other_stack(project: &Outline, other: &ServiceId, access: Access) -> Result<(), Error> {
-    notice::warn(&format!(
-        "{0} means {other} of another stack, because this project's {1}/{0} is not deployed",
-        other.name, project.name
-    ));
-    if access == Access::Read || !terminal::is_attended() {
-        return Ok(());
-    }
-    match prompt::is_confirmed(&format!("Continue with {other}?"))
-        .map_err(|error| Error::io("cannot read the answer", error))?
-    {
-        true => Ok(()),
-        false => Err(Error::Usage(format!(
-            "nothing was done; `rctl apply {0}` deploys this project's service, and `rctl run --build {0}` runs it once",
-            other.name
-        ))),
-    }
 }
 
 /// Returns whether the command lacked a target.

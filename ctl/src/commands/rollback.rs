@@ -66,7 +66,7 @@ pub(super) async fn run(args: Rollback, client: &mut Client, options: &ConnectOp
     // A revert has already kept the data that it replaced.
     let snapshot_client = (!args.data && !args.no_snapshot).then_some(volumes);
     let (version, plan) =
-        apply::plan_and_apply(client, &wanted, args.prune, reveal, snapshot_client, async |_| {}).await?;
+        apply::plan_and_apply(client, &wanted, args.prune, reveal, snapshot_client, None, async |_| {}).await?;
     let services = plan.services.iter().map(|service| service.service.clone()).collect_set();
     force::updates(
         args.force.force,

@@ -124,9 +124,16 @@ pub async fn take_snapshots(
 
 /// Applies the stack as planned. Fails with `ABORTED` if the stack has changed since the plan's `base`; plan again
 /// then.
-pub async fn apply_plan(client: &mut Client, wanted: &Wanted, prune: bool, base: Version) -> Result<Version, Error> {
+pub async fn apply_plan(
+    client: &mut Client,
+    wanted: &Wanted,
+    prune: bool,
+    base: Version,
+    project: Option<String>,
+) -> Result<Version, Error> {
     let (stack, earlier) = wanted.parts();
-    let request = wire::ApplyRequest { stack, prune, base: Some(base.into()), earlier, services: wanted.services() };
+    let request =
+        wire::ApplyRequest { stack, prune, base: Some(base.into()), project, earlier, services: wanted.services() };
     Ok(Version(client.apply(request).await?.into_inner().version))
 }
 

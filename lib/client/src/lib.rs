@@ -26,6 +26,7 @@ pub mod live;
 pub mod logs;
 pub mod lookup;
 mod notice;
+pub mod owners;
 pub mod reconnect;
 pub mod ssh;
 pub mod stop;

@@ -11,7 +11,7 @@ use roster_client::{
     all,
     apply::{Wanted, apply_plan, request_plan, take_snapshots},
     images::Purpose,
-    lookup,
+    lookup, owners,
     warnings::{Warning, check},
 };
 use roster_compose::Loaded;
@@ -140,9 +140,11 @@ async fn affected(app: &App, change: Change) -> Result<Vec<String>> {
 
 pub(crate) async fn plan(State(app): Shared, Json(action): Json<Action>) -> Result<Json<Plan>> {
     let command = action.command(app.options.context.as_deref());
-    Ok(Json(match call(&app, action, Purpose::Plan).await? {
+    let mut targets = Vec::from_iter(action.replica().cloned());
+    let mut plan = match call(&app, action, Purpose::Plan).await? {
         Call::Apply { wanted, prune, file, mut warnings } => {
             let mut plan = request_plan(&mut app.control(), &wanted, prune).await?;
+            targets.push(format!("{}/", plan.stack));
             roster_views::plan::hide_credentials(&mut plan.services);
             if let Some(file) = file {
                 let report = check(&app.transport, &file.stack, &plan, |_| true, Some(&file.directory)).await;
@@ -166,7 +168,12 @@ pub(crate) async fn plan(State(app): Shared, Json(action): Json<Action>) -> Resu
             Plan { command, services: preview(&app, Change::Remove(lookup::by_service(&id))).await?, ..Plan::default() }
         }
         Call::Kill(_) | Call::BeginFault(..) | Call::EndFault(_) => Plan { command, ..Plan::default() },
-    }))
+    };
+    targets.extend(plan.services.iter().map(|planned| planned.service.clone()));
+    if !targets.is_empty() {
+        plan.warnings.extend(owners::warnings(&app.control(), owners::by_targets(targets), None).await?.into_values());
+    }
+    Ok(Json(plan))
 }
 
 /// Returns once the controller has accepted the change. The page shows its progress.
@@ -181,7 +188,7 @@ pub(crate) async fn run(State(app): Shared, Json(Confirmed { action, base }): Js
             }
             let plan = request_plan(&mut control, &wanted, prune).await?;
             take_snapshots(&mut roster_client::volumes_over(app.transport.clone()), &plan, |_| {}).await?;
-            apply_plan(&mut control, &wanted, prune, Version(base.version)).await?;
+            apply_plan(&mut control, &wanted, prune, Version(base.version), None).await?;
         }
         Call::Change(Change::Scale(request)) => _ = control.scale(request).await?,
         Call::Change(Change::Rollout(request)) => _ = control.change_rollout(request).await?,

@@ -63,6 +63,7 @@ impl Server {
             .route("/last-lines", get(logs::last_lines))
             .route("/spec", get(reads::spec))
             .route("/choices", get(reads::choices))
+            .route("/owners", get(reads::owners))
             .route("/revisions", get(reads::revisions))
             .route("/events", get(reads::events))
             .route("/incidents", get(reads::incidents))

@@ -69,6 +69,11 @@ pub(crate) async fn choices(
     choices.into_iter().map(view).try_collect_map().map(Json)
 }
 
+/// The last user of each stack, if there are several users.
+pub(crate) async fn owners(State(app): Shared) -> Result<Json<BTreeMap<String, String>>> {
+    Ok(Json(roster_client::owners::users_if_several(&app.control()).await?))
+}
+
 pub(crate) async fn revisions(State(app): Shared, Query(filter): Query<Filter>) -> Result<Json<Vec<RevisionInfo>>> {
     let request = wire::RevisionsRequest { stack: filter.stack.unwrap_or_default() };
     let mut revisions: Vec<Revision> = all(app.control().revisions(request).await?.into_inner().revisions)?;

@@ -6,6 +6,7 @@ mod backup_example;
 mod bad_night;
 mod check;
 mod clustered_examples;
+mod course;
 mod database_members;
 mod docker_swarm;
 mod experiment_examples;

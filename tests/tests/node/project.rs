@@ -1,6 +1,7 @@
 //! The edit-apply loop in a project's directory.
 
 mod mistakes;
+mod ownership;
 
 use std::{fs, process::Command};
 
@@ -65,7 +66,7 @@ fn names_mean_the_services_of_the_project() {
     let entered = blog.rctl("exec db env");
     assert!(entered.stdout.contains("ROSTER_STACK=todo") && entered.stderr.contains("db means todo/db"), "{entered:?}");
     let mut asked = blog.on_terminal("rm db");
-    asked.until("Continue with todo/db?");
+    asked.until("Continue with todo?");
     asked.type_in(b"\n");
     assert_eq!(asked.rctl.code(), Some(1));
     assert!(blog.rctl("stop").stderr.contains("blog, is not deployed"));

@@ -249,6 +249,9 @@ impl<'a> Edit<'a> {
                     updates.for_each(|event| event.action = Some(Action::Rollback));
                 }
                 record.iter().for_each(|record| self.remember(stack, record, &found.never_up));
+                if let (Some(record), Some(project)) = (record, &found.project) {
+                    self.record_project(&stack.name, record, project);
+                }
                 self.note_findings(found);
                 Ok(())
             }

@@ -489,6 +489,9 @@ pub struct Findings {
     /// For an apply: only a change to the same stack makes its plan stale.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub ignores_other_stacks: bool,
+    /// For an apply: the repository or directory of the Compose file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
 }
 
 impl Findings {

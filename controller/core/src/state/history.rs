@@ -35,6 +35,9 @@ pub struct History {
     pub stack: StackName,
     /// Oldest first; never empty.
     pub revisions: Vec<Revision>,
+    /// By user name: the project from which that user last applied the stack, even if that added no revision.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub projects: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +56,16 @@ pub struct Revision {
     pub configs: BTreeMap<FileId, Arc<Sealed>>,
 }
 
+fn user_name(caller: &str) -> &str {
+    caller.split_once('/').map_or(caller, |(_, name)| name)
+}
+
 impl Record {
+    /// The user's name without the role.
+    pub fn user(&self) -> &str {
+        user_name(&self.by)
+    }
+
     /// Creates the record of a stack whose secrets and configs are already encrypted.
     pub fn new(stack: &StackSpec, by: String, again: Option<u32>) -> io::Result<Self> {
         let mut stack = stack.clone();
@@ -69,6 +81,16 @@ impl Record {
 }
 
 impl History {
+    /// Whether the caller, given as `ROLE/NAME`, has applied the stack in any role.
+    pub fn was_applied_by(&self, caller: &str) -> bool {
+        self.project_of(caller).is_some()
+            || self.revisions.iter().any(|revision| revision.record.user() == user_name(caller))
+    }
+
+    pub fn project_of(&self, caller: &str) -> Option<&str> {
+        self.projects.get(user_name(caller)).map(String::as_str)
+    }
+
     /// The newest revision before the latest that came up or, if none did, in which the fewest services failed.
     pub fn rollback_target(&self) -> Option<&Revision> {
         self.revisions

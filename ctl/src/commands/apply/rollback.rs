@@ -117,7 +117,8 @@ pub(super) async fn wait_or_roll_back(
         Some(Rollback::Revision { number: revision, .. }) => {
             let wanted = Wanted::Earlier(wire::EarlierStack { stack: stack.to_string(), revision });
             let (version, mut plan) =
-                plan_and_apply(client, &wanted, prunes, (!quiet).then(Reveal::default), None, async |_| {}).await?;
+                plan_and_apply(client, &wanted, prunes, (!quiet).then(Reveal::default), None, None, async |_| {})
+                    .await?;
             plan.services.retain(|service| service.action != ServiceAction::NotInFile);
             (Goal::of_plan(version, &plan), format!("revision {revision}"))
         }

@@ -11,6 +11,7 @@ use crate::{
     cli::{Run, Settings, Waiting},
     commands::{
         apply::{self, sources::Sources},
+        ownership::ApplyGuard,
         plain, project,
     },
     error::{Error, Outcome},
@@ -47,6 +48,10 @@ pub(super) async fn prepare(
         return Ok(None);
     }
     let mut sources = Sources::load(&[], project::compose_options(), &[id.name.to_string()])?;
+    let mut guard = ApplyGuard::new(&sources.loaded);
+    // Without --build, the user was asked when the service's name was resolved.
+    guard.is_confirmed = !args.build;
+    guard.confirm(client).await?;
     sources.prepare(Purpose::Apply, false, client, options).await?;
     let spec = sources.loaded.stack.services.get(&id.name).cloned();
     // A service without replicas can be updated without stopping anything.
@@ -54,7 +59,7 @@ pub(super) async fn prepare(
         // An older controller refuses this plan. It would ignore the sources.
         request_plan(client, &sources.wanted(), false).await?;
     } else {
-        deploy_without_replicas(&id, sources, client).await?;
+        deploy_without_replicas(&id, sources, guard, client).await?;
     }
     args.service = id.to_string();
     Ok(spec)
@@ -83,12 +88,18 @@ fn builds_by_default(id: &ServiceId, is_built: bool, deployed: &[ServiceView]) -
 }
 
 /// A one-off task needs its service's networks, volumes, secrets and dependencies.
-async fn deploy_without_replicas(id: &ServiceId, mut sources: Sources, client: &mut Client) -> Result<(), Error> {
+async fn deploy_without_replicas(
+    id: &ServiceId,
+    mut sources: Sources,
+    guard: ApplyGuard,
+    client: &mut Client,
+) -> Result<(), Error> {
     notice::note(&format!("deploying {id} without replicas, and its dependencies"));
     if let Some(spec) = sources.loaded.stack.services.get_mut(&id.name) {
         (spec.mode, spec.autoscale, spec.schedule) = (NO_REPLICAS, None, None);
     }
-    let applied = apply::plan_and_apply(client, &sources.wanted(), false, None, None, async |_| {}).await?;
+    let applied =
+        apply::plan_and_apply(client, &sources.wanted(), false, None, None, Some(guard), async |_| {}).await?;
     match apply::converged(client, applied, Waiting::default(), true).await? {
         Outcome::Done => Ok(()),
         _ => Err(Error::Usage("the command was not run".to_owned())),

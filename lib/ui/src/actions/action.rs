@@ -45,6 +45,13 @@ impl Target {
 }
 
 impl Action {
+    pub(super) fn replica(&self) -> Option<&String> {
+        match self {
+            Self::Kill { replica } | Self::Freeze { replica, .. } => Some(replica),
+            _ => None,
+        }
+    }
+
     pub(super) fn command(&self, context: Option<&str>) -> String {
         let option = |name: &str, value: Option<&str>| value.map(|value| format!(" {name} {}", quoted_word(value)));
         let arguments = match self {

@@ -7,7 +7,7 @@ import { badge, commas, heading, meter, note, prose, section, serviceLink, stack
 import { eventBrowser } from "../events.js";
 import { serviceState } from "../format.js";
 import { log, logCommand } from "../logs.js";
-import { byName, currentTasks, hasEnded, matches, state } from "../store.js";
+import { byName, currentTasks, hasEnded, matches, resource, state } from "../store.js";
 import { revisions } from "./revisions.js";
 import { replicaTable, serviceTable } from "./services.js";
 
@@ -26,11 +26,13 @@ function replicasUp(services) {
 }
 
 export function stacks() {
+  const users = new Map(Object.entries(resource("owners").data ?? {}));
   const rows = [...byStack()].filter(([, services]) => matches(...services.map((service) => service.name))).sort(([a], [b]) => byName(a, b));
   return [
     heading("Stacks", "services"),
     table("stacks", rows, {
       Stack: ([name]) => stackLink(name),
+      ...(users.size ? { User: (/** @type {[string, Service[]]} */ [name]) => users.get(name) } : {}),
       State: ([, services]) => badge(stackState(services)),
       Up: ([, services]) => replicasUp(services),
       Services: ([, services]) => prose(commas(services.map((service) => serviceLink(service.name)))),

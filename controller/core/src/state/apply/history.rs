@@ -27,6 +27,7 @@ impl Edit<'_> {
             return;
         }
         let number = last.map_or(1, |last| last.number.saturating_add(1));
+        let projects = before.map(|history| history.projects.clone()).unwrap_or_default();
         let mut revisions = before.map_or_else(Vec::new, |history| history.revisions.clone());
         if let Some(last) = revisions.last_mut() {
             last.never_up.clone_from(never_up);
@@ -47,7 +48,18 @@ impl Edit<'_> {
         let kept = fitting.count().max(1);
         revisions.drain(..revisions.len() - kept);
         self.changed = true;
-        self.state.history.insert(stack.name.clone(), Arc::new(History { stack: stack.name.clone(), revisions }));
+        self.state
+            .history
+            .insert(stack.name.clone(), Arc::new(History { stack: stack.name.clone(), revisions, projects }));
+    }
+
+    pub(super) fn record_project(&mut self, stack: &StackName, record: &Record, project: &str) {
+        if let Some(history) = self.state.history.get_mut(stack)
+            && history.project_of(&record.by) != Some(project)
+        {
+            Arc::make_mut(history).projects.insert(record.user().to_owned(), project.to_owned());
+            self.changed = true;
+        }
     }
 
     /// Marks the revision applied at `at` as rolled back in one of its services.

@@ -1,0 +1,69 @@
+//! Keeps users from changing the wrong stack by accident: a terminal is asked, and a script is warned.
+
+mod project_id;
+
+use std::collections::BTreeMap;
+
+use roster_client::{Client, owners};
+use roster_compose::Loaded;
+
+use crate::{
+    error::Error,
+    prompt,
+    render::{notice, table::clean},
+    terminal,
+};
+
+/// Prints the warnings, which are by stack, and asks a terminal once. `project` is the stack of the current project.
+pub(super) fn confirm(warnings: &BTreeMap<String, String>, project: Option<&str>) -> Result<(), Error> {
+    warn(warnings, project);
+    if warnings.is_empty() || !terminal::is_attended() {
+        return Ok(());
+    }
+    let stacks = Vec::from_iter(warnings.keys().map(String::as_str)).join(", ");
+    match prompt::is_confirmed(&format!("Continue with {stacks}?")) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(Error::Usage("nothing was done".to_owned())),
+        Err(error) => Err(Error::io("cannot read the answer", error)),
+    }
+}
+
+pub(super) fn warn(warnings: &BTreeMap<String, String>, project: Option<&str>) {
+    warnings.values().for_each(|warning| notice::warn(&clean(warning)));
+    if project.is_some_and(|stack| warnings.contains_key(stack)) {
+        notice::note(
+            "to give this project a stack of its own, set COMPOSE_PROJECT_NAME=NAME in its .env or in your shell",
+        );
+    }
+}
+
+/// The check for an apply. It is repeated after each plan, because another user may create the stack during a build.
+pub(super) struct ApplyGuard {
+    stack: String,
+    pub(super) project: String,
+    pub(super) is_confirmed: bool,
+}
+
+impl ApplyGuard {
+    pub(super) fn new(loaded: &Loaded) -> Self {
+        Self { stack: loaded.stack.name.to_string(), project: project_id::read(&loaded.directory), is_confirmed: false }
+    }
+
+    pub(super) async fn confirm(&mut self, client: &Client) -> Result<(), Error> {
+        if !self.is_confirmed {
+            let warnings = self.warnings(client).await?;
+            confirm(&warnings, Some(&self.stack))?;
+            self.is_confirmed = !warnings.is_empty();
+        }
+        Ok(())
+    }
+
+    pub(super) async fn warn(&self, client: &Client) -> Result<(), Error> {
+        warn(&self.warnings(client).await?, Some(&self.stack));
+        Ok(())
+    }
+
+    async fn warnings(&self, client: &Client) -> Result<BTreeMap<String, String>, Error> {
+        Ok(owners::warnings(client, owners::by_stack(&self.stack), Some(&self.project)).await?)
+    }
+}
