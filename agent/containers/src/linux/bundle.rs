@@ -43,7 +43,7 @@ use roster_runtime::{
     error::StartError,
 };
 
-pub use self::profile::Platform;
+pub use self::{limits::Budget, profile::Platform};
 use super::devices::HostDevices;
 use crate::cdi::Edits;
 
@@ -72,6 +72,7 @@ pub struct Contents<'a> {
     /// The host uses cgroup v2, so the container may see its own subtree.
     pub cgroup2: bool,
     pub platform: Platform,
+    pub budget: Budget,
     /// The default AppArmor profile is loaded.
     pub default_apparmor: bool,
     /// The spec's devices, resolved on this node.
@@ -178,10 +179,10 @@ fn build(contents: &Contents<'_>) -> Result<Spec, BundleError> {
         )
         .no_new_privileges(rights::no_new_privileges(rights))
         .rlimits(limits::rlimits(task)?)
-        .oom_score_adj(task.kernel.oom_score_adj.unwrap_or(0))
+        .oom_score_adj(limits::oom_score_adj(task, contents.budget))
         .build()?;
     process.set_apparmor_profile(rights.apparmor_profile(contents.default_apparmor).map(str::to_owned));
-    let mut resources = limits::resources(&task.resources, contents.devices)?;
+    let mut resources = limits::resources(&task.resources, contents.devices, contents.budget)?;
     let device_rules = rights::device_rules(rights, contents.devices)?;
     resources.set_devices(Some(device_rules).filter(|rules| !rules.is_empty()));
     let covered = |paths: &[&str]| match rights.privileged || rights.unmasked {

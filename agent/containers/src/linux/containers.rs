@@ -17,6 +17,7 @@
 //! tokio's blocking threads.
 
 mod api_socket;
+mod budget;
 pub(super) mod create;
 mod inside;
 pub mod kept;

@@ -22,15 +22,39 @@ const MIN_QUOTA: u64 = 1_000;
 const NETWORK_SYSCTLS: [(&str, &str); 2] =
     [("net.ipv4.ip_unprivileged_port_start", "0"), ("net.ipv4.ping_group_range", "0 2147483647")];
 
+/// The `oom_score_adj` of a container without a reservation: far above the host's programs, and below builds.
+const OOM_SCORE: u64 = 800;
+/// By default, a container may use this fraction of the budget's processes.
+const PROCESS_DIVISOR: u64 = 4;
+
+/// What all containers of the host may use together.
+#[derive(Clone, Copy, Debug)]
+pub struct Budget {
+    /// In bytes.
+    pub memory: u64,
+    /// Threads count too.
+    pub processes: u64,
+}
+
+/// The OOM killer adds this value to a process's usage, in thousandths of the memory. Subtracting the reservation
+/// therefore ranks processes by how far they exceed it.
+pub(super) fn oom_score_adj(task: &TaskSpec, budget: Budget) -> i32 {
+    let reserved = task.resources.reservations.memory.unwrap_or(0).saturating_mul(1000).div_ceil(budget.memory.max(1));
+    task.kernel.oom_score_adj.unwrap_or(OOM_SCORE.saturating_sub(reserved) as i32)
+}
+
 fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-pub(super) fn resources(wanted: &Resources, devices: &HostDevices) -> Result<LinuxResources, OciSpecError> {
+pub(super) fn resources(
+    wanted: &Resources,
+    devices: &HostDevices,
+    budget: Budget,
+) -> Result<LinuxResources, OciSpecError> {
     let mut resources = LinuxResources::default();
-    if let Some(pids) = wanted.limits.pids {
-        resources.set_pids(Some(LinuxPidsBuilder::default().limit(signed(pids)).build()?));
-    }
+    let pids = wanted.limits.pids.unwrap_or(budget.processes.div_ceil(PROCESS_DIVISOR));
+    resources.set_pids(Some(LinuxPidsBuilder::default().limit(signed(pids)).build()?));
     let memory = memory(wanted)?;
     resources.set_memory(Some(memory).filter(|memory| *memory != LinuxMemory::default()));
     let cpu = cpu(wanted)?;

@@ -47,6 +47,7 @@ fn spec_with(image: &ImageConfiguration, task: TaskSpec, devices: &HostDevices) 
         cgroup: "/roster/t1".into(),
         cgroup2: false,
         platform: Platform { kernel: (6, 1) },
+        budget: Budget { memory: 1000 << 20, processes: 4000 },
         default_apparmor: false,
         devices,
         cdi: &Edits::default(),
@@ -256,4 +257,13 @@ fn shared_namespaces_of_the_host_are_not_made() {
         spec["linux"]["namespaces"].as_array().expect("list").iter().filter_map(|one| one["type"].as_str()).collect();
     assert_eq!(types, ["mount", "uts", "cgroup", "network"]);
     assert_eq!(mount_of(&spec, "/dev/shm").expect("mount")["type"], "bind");
+}
+
+#[test]
+fn a_reservation_lowers_the_oom_score() {
+    for (mebibytes, expected) in [(None, 800), (Some(100), 700), (Some(5000), 0)] {
+        let mut task = TaskSpec::of_image("i");
+        task.resources.reservations.memory = mebibytes.map(|count: u64| count << 20);
+        assert_eq!(limits::oom_score_adj(&task, Budget { memory: 1000 << 20, processes: 1 }), expected);
+    }
 }

@@ -87,6 +87,11 @@ impl Containers {
             {
                 tracing::warn!(container = %id, "containers that link to it may keep its old address: {error}");
             }
+            if result.is_ok()
+                && let Err(error) = this.limit_total_processes()
+            {
+                tracing::warn!("cannot limit the total number of the containers' processes: {error}");
+            }
             if result.is_ok() && this.has_api_socket(&assignment) {
                 this.new_api_socket.notify_one();
             }
@@ -131,6 +136,7 @@ impl Containers {
             cgroup: self.group(&assignment.task),
             cgroup2: self.hierarchies.is_v2(),
             platform: Platform::of_host(),
+            budget: self.budget()?,
             default_apparmor,
             devices: &devices,
             cdi: &cdi,

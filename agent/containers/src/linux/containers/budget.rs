@@ -1,0 +1,59 @@
+//! Measures the memory and the processes that a host's containers may use together, and keeps processes for the host.
+
+use std::{fs, io, path::Path};
+
+use nix::sys::sysinfo::sysinfo;
+
+use super::Containers;
+use crate::{
+    RuntimeError,
+    linux::{bundle::Budget, failure::failed},
+};
+
+/// The share of the kernel's process limit that all containers may use together.
+const PROCESS_PERCENT: u64 = 75;
+
+impl Containers {
+    /// Includes the limits that an administrator has set on a cgroup above the containers.
+    pub(super) fn budget(&self) -> Result<Budget, RuntimeError> {
+        let unknown = |error: io::Error| failed("read the host's limits".to_owned(), error);
+        let memory = sysinfo().map_err(|errno| unknown(errno.into()))?.ram_total();
+        let mut budget = Budget { memory, processes: max_processes().map_err(unknown)? };
+        for directory in self.hierarchies.dirs(&self.parent()).map_err(|error| unknown(io::Error::other(error)))?.0 {
+            for cgroup in directory.ancestors().take_while(|path| path.starts_with("/sys/fs/cgroup")) {
+                let memory_file = if self.hierarchies.is_v2() { "memory.max" } else { "memory.limit_in_bytes" };
+                budget.memory = budget.memory.min(read_limit(&cgroup.join(memory_file)).map_err(unknown)?);
+                budget.processes = budget.processes.min(read_limit(&cgroup.join("pids.max")).map_err(unknown)?);
+            }
+        }
+        Ok(budget)
+    }
+
+    /// Limits the parent cgroup, which exists once a container has started. Otherwise several containers that each
+    /// stay within their own limit could leave the daemons unable to start a thread.
+    pub(super) fn limit_total_processes(&self) -> io::Result<()> {
+        for directory in self.hierarchies.dirs(&self.parent()).map_err(io::Error::other)?.0 {
+            let file = directory.join("pids.max");
+            if file.try_exists()? && read_limit(&file)? == u64::MAX {
+                fs::write(file, max_processes()?.to_string())?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn max_processes() -> io::Result<u64> {
+    let kernel = Path::new("/proc/sys/kernel");
+    let limit = read_limit(&kernel.join("threads-max"))?.min(read_limit(&kernel.join("pid_max"))?);
+    Ok(limit / 100 * PROCESS_PERCENT)
+}
+
+/// Returns `u64::MAX` if there is no limit.
+fn read_limit(path: &Path) -> io::Result<u64> {
+    match fs::read_to_string(path) {
+        Ok(text) if text.trim() == "max" => Ok(u64::MAX),
+        Ok(text) => text.trim().parse().map_err(io::Error::other),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(u64::MAX),
+        Err(error) => Err(error),
+    }
+}
