@@ -39,6 +39,7 @@ use std::{
 use roster_agent_containers::{Ended, Observed, Phase, Runtime, RuntimeError};
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
+    cause::Cause,
     id::{TaskId, Version},
     remote::Remote,
     task::{Health, LocalRestarts, Readiness, TaskStatus},
@@ -462,7 +463,18 @@ impl<R: Runtime> Reconciler<R> {
         }
     }
 
-    fn settle(&mut self, task: &TaskId, status: TaskStatus) {
+    fn settle(&mut self, task: &TaskId, mut status: TaskStatus) {
+        // A shim knows other containers only by their task IDs.
+        if let Some(Cause::OomKilled { largest_user: Some(user), .. }) = &mut status.cause
+            && let Some(set) = &self.current.set
+            && let Some(assignment) = set.tasks.values().find(|assignment| assignment.task.as_str() == user)
+        {
+            *user = if assignment.spec.plain.is_some() {
+                assignment.service.name.to_string()
+            } else {
+                format!("{}/{}", assignment.service.stack, assignment.name())
+            };
+        }
         if let Err(error) = self.parts.journal.ended(task, &status) {
             error!("{}; {task} may be started once more when the agent restarts", Chain(&error));
         }

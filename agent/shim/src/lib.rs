@@ -35,6 +35,7 @@ pub mod lease;
 mod live;
 mod log_file;
 pub mod log_format;
+mod out_of_memory;
 mod process;
 mod program_group;
 pub mod record;

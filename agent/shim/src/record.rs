@@ -152,7 +152,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("tempdir");
         let bundle = BundleDir(dir.path().to_owned());
         assert_eq!(bundle.ended().expect("absent"), None);
-        let ended = Ended { how: crate::exit::Exit::OutOfMemory { limit: Some(5) }, at: Timestamp(7) };
+        let ended = Ended::new(crate::exit::Exit::OutOfMemory { limit: Some(5) }, Timestamp(7));
         bundle.write_ended(&ended).expect("written");
         assert_eq!(bundle.ended().expect("read"), Some(ended));
     }

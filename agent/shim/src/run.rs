@@ -33,6 +33,7 @@ use crate::{
     fencing::{LeaseGuard, LeaseTerms},
     hold,
     log_file::LogFile,
+    out_of_memory,
     process::{detach_from_agent, pipe, report},
     record::{BundleDir, Running},
     report::StartReport,
@@ -79,11 +80,15 @@ pub(crate) fn run(
         _ if making.partner.is_some_and(|partner| partner.is_gone()) => Exit::Severed,
         _ => verdict(sys::WaitStatus::from_bytes(&reported).unwrap_or(status), cgroup),
     };
+    let largest_memory_user = match how {
+        Exit::OutOfMemory { limit: None } => out_of_memory::largest_user(cgroup),
+        _ => None,
+    };
     if making.foreign {
         external_container::delete(bundle)?;
     }
     // The agent waits for this process to exit, so do nothing more here: the agent removes the cgroup.
-    let last = Last { ended: Ended { how, at: clock::now() }, words: words.unwrap_or_default() };
+    let last = Last { ended: Ended { how, at: clock::now(), largest_memory_user }, words: words.unwrap_or_default() };
     bundle.write_ended(&last.ended).step(|| "record that the container exited".to_owned())?;
     // A client that cannot be notified reads the record.
     let _ = watchers.send_exit(&last);
@@ -304,7 +309,7 @@ fn verdict(status: sys::WaitStatus, cgroup: &CgroupDirs) -> Exit {
     let memory = cgroup.out_of_memory();
     match status {
         sys::WaitStatus::Signal(KILLED) | sys::WaitStatus::Code(137) if memory.kills > 0 => {
-            Exit::OutOfMemory { limit: memory.limit }
+            Exit::OutOfMemory { limit: memory.limit.filter(|limit| out_of_memory::has_reached(cgroup, *limit)) }
         }
         sys::WaitStatus::Code(code) => Exit::Code(code),
         sys::WaitStatus::Signal(signal) => Exit::Signal(signal),

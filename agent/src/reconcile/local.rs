@@ -482,20 +482,23 @@ pub fn ended_status(desired_stop: Option<&StopReason>, facts: &Facts, ended: &En
         _ => None,
     };
     let (state, cause) = match (reported, failure) {
-        (Some(_), _) if facts.is_plain => (TaskState::Shutdown, by_exit(ended.how).1),
+        (Some(_), _) if facts.is_plain => (TaskState::Shutdown, by_exit(ended).1),
         (Some(reason), _) => (TaskState::Shutdown, Cause::Stopped { reason: reason.clone() }),
         (None, Some(failure)) => (TaskState::Failed, failure),
-        (None, None) => by_exit(ended.how),
+        (None, None) => by_exit(ended),
     };
     last_status(state, cause, ended.at, facts)
 }
 
-fn by_exit(exit: Exit) -> (TaskState, Cause) {
-    match exit {
+fn by_exit(ended: &Ended) -> (TaskState, Cause) {
+    match ended.how {
         Exit::Code(0) => (TaskState::Complete, Cause::Exited { code: 0 }),
         Exit::Code(code) => (TaskState::Failed, Cause::Exited { code }),
         Exit::Signal(signal) => (TaskState::Failed, Cause::Signaled { signal }),
-        Exit::OutOfMemory { limit } => (TaskState::Failed, Cause::OomKilled { limit }),
+        Exit::OutOfMemory { limit } => {
+            let largest_user = ended.largest_memory_user.as_ref().map(ToString::to_string);
+            (TaskState::Failed, Cause::OomKilled { limit, largest_user })
+        }
         Exit::ShimLost => (TaskState::Failed, Cause::ShimLost { host_restarted: false }),
         Exit::LeaseLost => (TaskState::Failed, Cause::LeaseLost),
         Exit::Severed => (TaskState::Shutdown, Cause::Stopped { reason: StopReason::Severed }),

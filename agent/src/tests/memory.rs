@@ -145,7 +145,7 @@ impl World {
             container.phase.send_if_modified(|phase| {
                 let running = matches!(phase, Phase::Running(_));
                 if running {
-                    *phase = Phase::Ended(Ended { how, at: clock::now() });
+                    *phase = Phase::Ended(Ended::new(how, clock::now()));
                 }
                 running
             });

@@ -119,6 +119,9 @@ pub const PRUNE_EVENTS: u32 = 8;
 /// The version that added the projects from which users have applied a stack.
 pub const STACK_PROJECTS: u32 = 8;
 
+/// The version that added `largest_user` to `Cause::OomKilled`.
+pub const LARGEST_MEMORY_USER: u32 = 8;
+
 /// The version that added `project_sources` and `volume_files` to specs.
 pub const PROJECT_FILES: u32 = 8;
 

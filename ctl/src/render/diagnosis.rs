@@ -33,7 +33,10 @@ pub fn next_step(service: &ServiceId, cause: &Cause) -> String {
             "If it is meant to run once, set `restart: \"no\"`. A server must stay in the foreground.".to_owned()
         }
         Cause::NotRun { .. } => "Check `command` and `entrypoint`, and the files that they name.".to_owned(),
-        Cause::OomKilled { limit: Some(_) } => "Raise `mem_limit` or `deploy.resources.limits.memory`.".to_owned(),
+        Cause::OomKilled { limit: None, .. } => {
+            "Set `mem_limit` for the node's largest containers, or `mem_reservation` for this one.".to_owned()
+        }
+        Cause::OomKilled { limit: Some(_), .. } => "Raise `mem_limit` or `deploy.resources.limits.memory`.".to_owned(),
         Cause::Unhealthy { .. } => {
             format!(
                 "If it starts slowly, raise `start_period`. Try the `healthcheck` with `rctl exec {service} COMMAND`."

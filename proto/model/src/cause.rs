@@ -137,10 +137,13 @@ pub enum Cause {
     Signaled {
         signal: i32,
     },
-    /// Killed by the OOM killer at its own memory limit (bytes) or, without a limit, because the host ran out of
-    /// memory.
+    /// Killed by the OOM killer at its own memory limit (bytes) or, if `limit` is `None`, because the host ran out
+    /// of memory.
     OomKilled {
         limit: Option<u64>,
+        /// If the host ran out: the container that used the most memory.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        largest_user: Option<String>,
     },
     /// If `failures` is 0, the container still runs: its last probe failed, but more must fail before it is replaced.
     Unhealthy {
@@ -402,10 +405,15 @@ impl fmt::Display for Cause {
                 Some(name) => write!(f, "killed by {name} (signal {signal})"),
                 None => write!(f, "killed by signal {signal}"),
             },
-            Cause::OomKilled { limit: Some(limit) } => {
+            Cause::OomKilled { limit: Some(limit), .. } => {
                 write!(f, "killed by the kernel: out of memory (limit {})", Bytes(*limit))
             }
-            Cause::OomKilled { limit: None } => write!(f, "killed by the kernel: the host is out of memory"),
+            Cause::OomKilled { limit: None, largest_user: Some(name) } => {
+                write!(f, "killed by the kernel: the host is out of memory, and its largest container is {name}")
+            }
+            Cause::OomKilled { limit: None, largest_user: None } => {
+                write!(f, "killed by the kernel: the host is out of memory")
+            }
             Cause::Unhealthy { failures, output } => {
                 match failures {
                     0 => write!(f, "its last health probe failed")?,

@@ -41,3 +41,37 @@ fn a_container_without_a_pids_limit_leaves_processes_for_its_neighbours() {
     cluster.ok(&["exec", "quiet/s", "--", "sh", "-c", "for i in $(seq 10); do sleep 1 & done; wait"]);
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_node_without_memory_spares_reservations_and_names_its_largest_container() {
+    let cluster = Cluster::start();
+    cluster.apply(&stack("first", "sleep 1000", ""));
+    let total = parent_cgroup_file(&cluster, "memory", ["memory.limit_in_bytes", "memory.max"]);
+    fs::write(total, "200M").expect("root may set limits");
+    let no_restart = "mem_limit: 1g\n    deploy: {restart_policy: {condition: none}}";
+    let run_hog = |name: &str| {
+        let spec = cluster.spec(&stack(name, "exec tail /dev/zero", no_restart));
+        cluster.ok(&["apply", "--detach", &spec.to_string_lossy()]);
+        wait::until("the OOM kill", || {
+            let tasks = cluster.json(&["ps", "-o", "json", name]);
+            match tasks.first() {
+                Some(task) if task["state"] == "Failed" => Ok(task["cause"]["message"].clone()),
+                _ => Err(tasks),
+            }
+        })
+    };
+    let message = "killed by the kernel: the host is out of memory, and its largest container is";
+    assert_eq!(run_hog("alone"), format!("{message} alone/s.1"));
+
+    // dd keeps its buffer while the pipe is full.
+    let hold = "dd if=/dev/zero bs=130M count=1 | (head -c 1 > /dev/null; echo allocated; sleep 1000)";
+    cluster.apply(&stack("reserved", hold, "mem_reservation: 150m\n    mem_limit: 150m"));
+    wait::until("the allocation", || {
+        let log = cluster.ok(&["logs", "reserved/s"]);
+        if log.contains("allocated") { Ok(()) } else { Err(log) }
+    });
+    assert_eq!(run_hog("second"), format!("{message} reserved/s.1"));
+    cluster.ok(&["exec", "reserved/s", "--", "pidof", "dd"]);
+    cluster.down();
+}

@@ -283,7 +283,7 @@ impl Containers {
         match bundle.ended().map_err(unreadable)? {
             Some(ended) => Ok(Phase::Ended(ended)),
             None if alive => Ok(Phase::Running(running.into())),
-            None => Ok(Phase::Ended(Ended { how: Exit::ShimLost, at: clock::now() })),
+            None => Ok(Phase::Ended(Ended::new(Exit::ShimLost, clock::now()))),
         }
     }
 

@@ -14,7 +14,7 @@ fn at(seconds: u64) -> BootTime {
 /// the leader was lost.
 fn restart(how: Exit, change: impl FnOnce(&mut Assignment, &mut Local)) -> Option<(u64, u32)> {
     let (mut assignment, mut local) = (restartable("a"), Local::default());
-    let ended = Ended { how, at: Timestamp(0) };
+    let ended = Ended::new(how, Timestamp(0));
     local.facts.up_since = Some(at(99));
     local.ended(ended.clone());
     change(&mut assignment, &mut local);

@@ -14,9 +14,10 @@ use super::{
     settings::{is_default_pool, is_default_renewal},
 };
 use crate::protocol::{
-    ACCESS_END, ANONYMOUS_VOLUMES, COLD_START, DATA, FALLBACK, FEATURES, IMAGE_ARCHITECTURES, JOURNALD, LATE_RENEWAL,
-    LINKS, MISSED_TAGS, MOVES, PAST_RUNS, PLAIN, PROBES, PROJECT_FILES, REPLACED_CERTIFICATES, RESOURCE_CONDITIONS,
-    SAFE_UPDATES, SNAPSHOTS, STABLE_ADDRESSES, STACK_PROJECTS, SUBNET_POOL, WRITTEN_VOLUMES, needed_for,
+    ACCESS_END, ANONYMOUS_VOLUMES, COLD_START, DATA, FALLBACK, FEATURES, IMAGE_ARCHITECTURES, JOURNALD,
+    LARGEST_MEMORY_USER, LATE_RENEWAL, LINKS, MISSED_TAGS, MOVES, PAST_RUNS, PLAIN, PROBES, PROJECT_FILES,
+    REPLACED_CERTIFICATES, RESOURCE_CONDITIONS, SAFE_UPDATES, SNAPSHOTS, STABLE_ADDRESSES, STACK_PROJECTS, SUBNET_POOL,
+    WRITTEN_VOLUMES, needed_for,
 };
 
 impl ClusterState {
@@ -105,6 +106,10 @@ impl ClusterState {
             (needs_written, WRITTEN_VOLUMES),
             (needs_safe_updates, SAFE_UPDATES),
             (needs_architectures, IMAGE_ARCHITECTURES),
+            (
+                self.holds_cause(|cause| matches!(cause, Cause::OomKilled { largest_user: Some(_), .. })),
+                LARGEST_MEMORY_USER,
+            ),
             (needs_conditions, RESOURCE_CONDITIONS),
             (needs_features, FEATURES),
             (self.tasks.values().any(|task| task.past != PastRuns::default()), PAST_RUNS),

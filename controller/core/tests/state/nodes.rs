@@ -273,3 +273,24 @@ fn new_oom_kills_are_an_event_if_all_controllers_support_them() {
     assert_eq!(apply(&mut mixed, controller(1, "old")), Outcome::Applied);
     assert_eq!(apply(&mut mixed, report(2)), Outcome::Unchanged);
 }
+
+#[test]
+fn the_largest_memory_user_is_stored_if_all_controllers_support_it() {
+    let killed = |name: Option<&str>| {
+        Some(roster_model::cause::Cause::OomKilled { limit: None, largest_user: name.map(str::to_owned) })
+    };
+    for (has_old_controller, expected) in [(false, Some("s/db.1")), (true, None)] {
+        let (mut state, node) = (founded(), node_id("n0"));
+        nodes(&mut state, 1);
+        apply(&mut state, put(&[("web", web(1))]));
+        let plan = plan(&state, &Timestamp(9).into(), 1);
+        apply(&mut state, Command::ApplyPlan { base: plan.base, changes: plan.changes });
+        if has_old_controller {
+            apply(&mut state, controller(1, "old"));
+        }
+        let task = state.tasks_on(&node).next().expect("an assigned task").id.clone();
+        let status = TaskStatus { cause: killed(Some("s/db.1")), ..TaskStatus::new(TaskState::Failed, Timestamp(50)) };
+        apply(&mut state, Command::Report { node, reports: vec![TaskReport { task: task.clone(), status }] });
+        assert_eq!(state.tasks[&task].status.cause, killed(expected));
+    }
+}

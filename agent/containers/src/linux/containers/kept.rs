@@ -193,7 +193,7 @@ impl Containers {
         let cgroup = self.cgroup(task).map_err(io::Error::other)?;
         cgroup.kill()?;
         self.end_shim(task)?;
-        let lost = || Ended { how: Exit::ShimLost, at: clock::now() };
+        let lost = || Ended::new(Exit::ShimLost, clock::now());
         let ended = bundle.ended()?.unwrap_or_else(lost);
         let mut spec = bundle.spec().map_err(io::Error::other)?;
         let files = self.kept_place(task).join(if self.disks.of(task).exists() { FILES } else { "" });

@@ -35,7 +35,7 @@ impl Containers {
         }
         // Kill any processes that outlived the shim, so that none runs unsupervised.
         self.kill(task).await?;
-        Ok(Ended { how: Exit::ShimLost, at: clock::now() })
+        Ok(Ended::new(Exit::ShimLost, clock::now()))
     }
 
     /// Waits until the container no longer waits for a client to attach. Polling is enough, because that is rarely

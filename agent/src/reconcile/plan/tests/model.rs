@@ -139,7 +139,7 @@ impl Host {
 
     fn exit(&mut self, task: &TaskId, how: Exit) {
         if let Some(phase @ Phase::Running(_)) = self.containers.get_mut(task) {
-            *phase = Phase::Ended(Ended { how, at: at(self.now).wall });
+            *phase = Phase::Ended(Ended::new(how, at(self.now).wall));
             self.frozen.remove(task);
             let phase = phase.clone();
             if let Some(local) = self.tasks.get_mut(task) {

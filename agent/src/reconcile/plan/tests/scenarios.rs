@@ -41,7 +41,7 @@ fn running() -> Phase {
 }
 
 fn ended(how: Exit) -> Phase {
-    Phase::Ended(Ended { how, at: at(9_000).wall })
+    Phase::Ended(Ended::new(how, at(9_000).wall))
 }
 
 fn prepared(local: &mut Local) {
@@ -349,7 +349,7 @@ fn what_shares_namespaces_waits_for_their_container_and_ends_with_it() {
     assert_eq!(verb(&local, Partner::Waits), None);
     let Some(Step::Stop { why, .. }) = step(&local, Partner::Gone) else { panic!("it runs on") };
     assert_eq!(why, Why::Told(StopReason::Severed));
-    let status = local::ended_status(None, &local.facts, &Ended { how: Exit::Severed, at: at(9_000).wall });
+    let status = local::ended_status(None, &local.facts, &Ended::new(Exit::Severed, at(9_000).wall));
     assert_eq!(status.cause, Some(Cause::Stopped { reason: StopReason::Severed }));
     assert!(!Facts { outcome: Some(status), ..Facts::default() }.has_failed());
 }

@@ -17,7 +17,7 @@ use roster_model::{
 
 use super::Edit;
 use crate::{
-    protocol::{FALLBACK, RESOURCE_CONDITIONS, SAFE_UPDATES},
+    protocol::{FALLBACK, LARGEST_MEMORY_USER, RESOURCE_CONDITIONS, SAFE_UPDATES},
     state::{
         ClusterState, Holder, MAX_LABEL_NAME, MAX_LABEL_VALUE, MAX_NODE_LABELS, MAX_NODES, Presence, Volume,
         command::Refusal,
@@ -345,7 +345,7 @@ impl Edit<'_> {
             && report.status.local_restart_count() > task.status.local_restart_count();
         let local_restarts = if is_restarted { &report.status } else { &task.status }.local_restarts.clone();
         let healthy_for = if self.state.controllers_support(SAFE_UPDATES) { report.status.healthy_for } else { None };
-        let reported = TaskStatus {
+        let mut reported = TaskStatus {
             oom_kills,
             local_restarts,
             healthy_for,
@@ -357,6 +357,14 @@ impl Edit<'_> {
             is_listening: report.status.is_listening && self.state.controllers_support(SAFE_UPDATES),
             ..report.status.clone()
         };
+        if !self.state.controllers_support(LARGEST_MEMORY_USER) {
+            let restart_cause = reported.local_restarts.as_mut().map(|restarts| &mut restarts.cause);
+            for cause in reported.cause.iter_mut().chain(restart_cause) {
+                if let Cause::OomKilled { largest_user, .. } = cause {
+                    *largest_user = None;
+                }
+            }
+        }
         let Some(mut status) = next_status(task, &reported) else { return };
         // Controllers of earlier releases drop the field.
         if let Some(Cause::ShimLost { host_restarted }) = &mut status.cause {
