@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! lock journal/ log/ witness   the store's
+//! reserve                      disk space for the store, in case the disk fills up
 //! identity/                    the certificate and its key, once this controller is of a cluster
 //! keys/                        what secrets and configs are sealed with
 //! backups/                     daily backups, which stay when the directory is emptied
@@ -28,7 +29,7 @@ use serde::{Deserialize, Serialize};
 const JOIN: &str = "join.json";
 const EMPTYING: &str = "emptying";
 /// The store's files, in the order of removal. The lock file stays.
-const STORE: [&str; 7] = ["witness", "witness.new", "journal", "journal.new", "log", "log.new", KEYS];
+const STORE: [&str; 8] = ["witness", "witness.new", "journal", "journal.new", "log", "log.new", "reserve", KEYS];
 const KEYS: &str = "keys";
 
 #[derive(Debug, thiserror::Error)]

@@ -26,6 +26,7 @@ use super::{
     disk::Batch,
     error::{DiskError, OpenError},
     record::Key,
+    reserve::Reserve,
     witness::Witness,
 };
 
@@ -35,6 +36,8 @@ use super::{
 /// it can deadlock: the caller waits for a queued truncation of the file while it holds a lock that the threads need.
 /// With the pages that sled splits and relocates, a record fills up to about 34 KiB, so these fill at most five buffers.
 const RECORDS_PER_FLUSH: usize = 48;
+/// How often a postponed checkpoint checks whether the disk has space again.
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The latest pending operation per key: `Some` to put a record, `None` to remove it.
 pub(super) type Writes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -50,6 +53,7 @@ pub(super) struct Target {
     pub(super) synchronous: bool,
     pub(super) witness_file: File,
     pub(super) witness_path: PathBuf,
+    pub(super) reserve: Reserve,
 }
 
 #[derive(Debug)]
@@ -111,7 +115,9 @@ impl Progress {
     }
 
     /// Takes the writes that are due now. `Err` holds the time until the next check, if one is needed.
-    fn due(&mut self, idle: Duration) -> Result<Generation, Option<Duration>> {
+    ///
+    /// On a nearly full disk, writes stay in the journal for as long as possible, because it needs no new space.
+    fn due(&mut self, idle: Duration, reserve: &Reserve) -> Result<Generation, Option<Duration>> {
         let sealed = self.sealed.witness.sequence;
         if self.last() == self.done {
             return Err(None);
@@ -119,12 +125,13 @@ impl Progress {
         if self.closing || self.wanted > sealed.max(self.done) {
             return Ok(self.take_all());
         }
-        if sealed > self.done && (self.hand_over || self.wanted > self.done) {
+        if sealed > self.done && (self.wanted > self.done || self.hand_over && !reserve.is_needed()) {
             return Ok(self.take_sealed());
         }
         let rested = self.pushed_at.map_or(idle, |pushed| pushed.elapsed());
         match idle.checked_sub(rested).filter(|left| !left.is_zero()) {
             Some(left) => Err(Some(left)),
+            None if reserve.is_needed() => Err(Some(idle.max(SPACE_CHECK_INTERVAL))),
             None => Ok(self.take_all()),
         }
     }
@@ -251,7 +258,7 @@ impl Drop for Checkpointer {
 
 impl Shared {
     fn run(&self, target: &Target, idle: Duration) {
-        while let Some(Generation { writes, witness }) = self.next(idle) {
+        while let Some(Generation { writes, witness }) = self.next(idle, &target.reserve) {
             let written = target.write(writes, &witness);
             let mut progress = self.progress.lock();
             progress.writing = false;
@@ -274,10 +281,10 @@ impl Shared {
     }
 
     /// Waits for the next writes that are due; `None` when all are written and the disk is being closed.
-    fn next(&self, idle: Duration) -> Option<Generation> {
+    fn next(&self, idle: Duration, reserve: &Reserve) -> Option<Generation> {
         let mut progress = self.progress.lock();
         loop {
-            match progress.due(idle) {
+            match progress.due(idle, reserve) {
                 Ok(generation) => {
                     progress.writing = true;
                     return Some(generation);
@@ -319,7 +326,9 @@ fn write_part(db: &sled::Db, part: Writes) -> sled::Result<()> {
 
 impl Target {
     fn write(&self, writes: Writes, witness: &Witness) -> Result<(), DiskError> {
+        self.reserve.release_if_needed()?;
         self.write_db(writes)?;
+        self.reserve.refill();
         self.witness_file
             .write_all_at(&witness.to_bytes(), witness.offset())
             .and_then(|()| self.witness_file.sync_data())

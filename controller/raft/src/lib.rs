@@ -33,6 +33,7 @@ mod logger;
 mod members;
 mod open;
 mod record;
+mod reserve;
 mod serve;
 #[cfg(feature = "test-support")]
 pub mod simulated;

@@ -4,6 +4,7 @@
 //! lock      held while a controller uses the directory
 //! journal/  the last writes, see `journal`
 //! log/      sled's
+//! reserve   see `reserve`
 //! witness   see `witness`
 //! ```
 //!
@@ -40,6 +41,7 @@ use super::{
     error::{Damage, DiskError, OpenError},
     journal::{Found, Journal},
     record::{FORMAT, Head, Key, unseal},
+    reserve::Reserve,
     witness::{self, Witness},
     writer::{Writer, WriterState},
 };
@@ -119,12 +121,22 @@ impl SledDisk {
         }
         let (mut journal, found) = Journal::open(&journal, pace.segment_bytes, witness.store).map_err(unreadable)?;
         let db_path = log.join("db");
+        let reserve = Reserve::new(dir, 2 * pace.segment_bytes).map_err(disk_error)?;
+        reserve.release_if_needed().map_err(disk_error)?;
         let db = open_sled(&log, dir)?;
         let db_file = OpenOptions::new().write(true).open(&db_path);
         let db_file = db_file.map_err(DiskError::failed_to("open", &db_path)).map_err(disk_error)?;
-        let target =
-            Target { db: db.clone(), db_file, db_path: db_path.clone(), synchronous, witness_file, witness_path };
+        let target = Target {
+            db: db.clone(),
+            db_file,
+            db_path: db_path.clone(),
+            synchronous,
+            witness_file,
+            witness_path,
+            reserve,
+        };
         let done = replay_journal(&target, found).map_err(unreadable)?;
+        target.reserve.refill();
         journal.restart();
         let checkpointer = Arc::new(Checkpointer::start(target, pace.idle, done)?);
         let desk = WriterState { journal, checkpointer: checkpointer.clone(), hand_over_at: pace.hand_over_at };

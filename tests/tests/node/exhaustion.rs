@@ -3,9 +3,10 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    process::Command,
 };
 
-use roster_tests::{cluster::Cluster, drive::Rctl, wait};
+use roster_tests::{cluster::Cluster, drive::Rctl, processes::run, wait};
 
 fn stack(name: &str, command: &str, extra: &str) -> String {
     format!(
@@ -73,5 +74,41 @@ fn a_node_without_memory_spares_reservations_and_names_its_largest_container() {
     });
     assert_eq!(run_hog("second"), format!("{message} reserved/s.1"));
     cluster.ok(&["exec", "reserved/s", "--", "pidof", "dd"]);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_container_that_fills_the_disk_of_both_daemons_can_be_removed() {
+    let mut cluster = Cluster::start_on_a_small_disk("agent", "200m");
+    let directory = cluster.path("agent").with_file_name("controller");
+    cluster.stop_controller();
+    run(Command::new("mv").arg(cluster.path("controller")).arg(&directory)).expect("the disk has space");
+    std::os::unix::fs::symlink(&directory, cluster.path("controller")).expect("the directory has moved");
+    cluster.start_controller();
+    let until_full = |expected: bool| {
+        wait::until("the free space to change", || {
+            let is_full = roster_util::disk_space::is_full(&directory).expect("the disk is mounted");
+            if is_full == expected { Ok(()) } else { Err(is_full) }
+        });
+    };
+    let fill = "sleep 2; for i in $$(seq 3000); do cat /dev/zero >> /filler; sleep 0.1; done 2> /dev/null";
+    cluster.apply(&stack("writer", fill, ""));
+    until_full(true);
+    for number in 0..12 {
+        cluster.apply(&stack("large", "true", &format!("scale: 0\n    environment: {{A: x{number:060000}}}")));
+        // A controller with space makes a checkpoint after each idle second.
+        std::thread::sleep(std::time::Duration::from_millis(1100));
+    }
+    assert!(!cluster.keep_controller(), "{}", cluster.log("roster-controller"));
+
+    cluster.ok(&["pause", "writer/s"]);
+    cluster.kill_controller();
+    cluster.start_controller();
+    assert!(cluster.ok(&["ps"]).contains("writer"));
+    cluster.ok(&["stop", "writer"]);
+    cluster.ok(&["rm", "writer"]);
+    until_full(false);
+    cluster.apply(&stack("later", "sleep 1000", ""));
     cluster.down();
 }

@@ -63,6 +63,8 @@ impl Trash {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             // The user has mounted a disk on a directory in between, such as `volumes`.
             Err(error) if error.kind() == io::ErrorKind::CrossesDevices => delete_in_place(path),
+            // A new directory entry may need a block, and removing a container must work on a full disk.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => delete_in_place(path),
             Err(error) => Err(error),
         }
     }
