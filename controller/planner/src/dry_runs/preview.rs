@@ -3,6 +3,7 @@
 //! Placements are those the planner would choose if every task came up at once; a real apply may differ.
 
 mod data;
+mod memory;
 mod snapshots;
 #[cfg(test)]
 mod tests;
@@ -171,6 +172,7 @@ impl Comparison<'_> {
                 "no node meets the new `placement.constraints`, so {effect}: correct them, or label a node"
             ));
         }
+        warnings.extend(memory::warning(self.after, &slots));
         let has_new_limits = before.zip(asked).is_some_and(|(old, new)| old.spec.log_limits != new.spec.log_limits);
         if has_new_limits && slots.iter().any(|slot| slot.action == SlotAction::Keep) {
             warnings.push(format!("running replicas keep their log settings until `rctl restart {id}`"));

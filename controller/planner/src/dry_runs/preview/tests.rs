@@ -1,8 +1,8 @@
-//! The warnings of a plan about data.
+//! The warnings of a plan.
 
 use roster_controller_core::state::command::{Command, Findings};
 use roster_model::{
-    node::NodeDescription,
+    node::{Capacity, NodeDescription},
     spec::{Mount, ServiceSpec},
 };
 
@@ -110,4 +110,17 @@ fn scaling_warns_when_a_volume_gets_its_second_writer() {
         plans[0].warnings.iter().any(|warning| warning.contains("its replicas all write to"))
     };
     assert_eq!([warns("data", 1), warns("data", 2), warns("db-{{.Task.Slot}}", 1)], [true, false, false]);
+}
+
+#[test]
+fn replicas_that_cannot_fit_even_when_idle_are_reported() {
+    let mut world = World::default();
+    world.register("a", Capacity { nano_cpus: 1_000_000_000, memory: 160 << 20 });
+    let plan = |replicas| warnings(&world, &[("web", ServiceSpec::of_image("web:1", replicas))], false);
+    assert_eq!(plan(80), "");
+    assert_eq!(
+        plan(200),
+        "node a would run 200 containers, but its 160 MiB of memory hold only about 80 idle ones: lower `replicas`, \
+         or add nodes"
+    );
 }
