@@ -122,6 +122,9 @@ pub const STACK_PROJECTS: u32 = 8;
 /// The version that added `largest_user` to `Cause::OomKilled`.
 pub const LARGEST_MEMORY_USER: u32 = 8;
 
+/// The version since which finished one-offs expire, and do not count as services.
+pub const EXPIRING_ONE_OFFS: u32 = 8;
+
 /// The version that added `project_sources` and `volume_files` to specs.
 pub const PROJECT_FILES: u32 = 8;
 

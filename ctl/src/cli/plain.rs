@@ -118,7 +118,9 @@ pub enum Container {
         containers: Vec<String>,
     },
     /// Remove all stopped containers, with their files and logs
-    #[command(after_help = "Volumes and stopped services are kept.\n\nExamples:\n  rctl container prune -f")]
+    #[command(
+        after_help = "Finished one-off commands are removed too. Volumes and stopped services are kept.\n\nExamples:\n  rctl container prune -f"
+    )]
     Prune(Force),
 }
 
@@ -134,6 +136,7 @@ Examples:
     Df(Output),
     /// Remove stopped containers, unused networks and images without a name
     #[command(after_help = "\
+Finished one-off commands count as stopped containers.
 Named volumes, stopped services and the images of earlier revisions are kept.
 
 Examples:

@@ -154,19 +154,33 @@ pub(super) async fn remove(transport: &Transport, id: &ServiceId, force: bool, v
     Ok(())
 }
 
-pub(super) async fn stopped(client: &Client) -> Result<Vec<Container>, Error> {
-    let services = listed(client, true).await?;
-    Ok(services.into_iter().filter(|view| view.stopped && view.converged).filter_map(|view| view.container).collect())
+/// The stopped plain containers and the finished one-offs.
+pub(super) async fn stopped(client: &Client) -> Result<Vec<ServiceView>, Error> {
+    let mut services = listed(client, true).await?;
+    services.retain(|view| match view.container {
+        Some(_) => view.stopped && view.converged,
+        None => view.one_off.is_some() && view.finished > 0 && !view.removing,
+    });
+    Ok(services)
 }
 
-pub(super) fn names(containers: &[Container]) -> String {
-    containers.iter().map(|container| container.name.as_str()).collect::<Vec<_>>().join(", ")
+pub(super) fn names(containers: &[ServiceView]) -> String {
+    containers.iter().map(ServiceView::name).collect::<Vec<_>>().join(", ")
 }
 
-pub(super) async fn prune(transport: &Transport, stopped: &[Container]) -> Result<Outcome, Error> {
-    let mut failures = Failures::default();
-    for Container { id, name, .. } in stopped {
-        let removed = failures.note(remove(transport, &id.service(), false, false).await);
+pub(super) async fn prune(transport: &Transport, stopped: &[ServiceView]) -> Result<Outcome, Error> {
+    let (mut failures, mut client) = (Failures::default(), roster_client::control_over(transport.clone()));
+    for view in stopped {
+        let result = if view.container.is_some() {
+            remove(transport, &view.id, false, false).await
+        } else {
+            match client.remove_service(wire::RemoveServiceRequest { service: view.id.to_string() }).await {
+                Err(status) if status.code() != tonic::Code::NotFound => Err(status.into()),
+                // A one-off may have been removed automatically since it was listed.
+                _ => Ok(()),
+            }
+        };
+        let (removed, name) = (failures.note(result), view.name());
         removed.map_or(Ok(()), |()| write_out(&format!("removed container {name}\n")))?;
     }
     failures.finish()

@@ -112,3 +112,20 @@ fn a_container_that_fills_the_disk_of_both_daemons_can_be_removed() {
     cluster.apply(&stack("later", "sleep 1000", ""));
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn both_prunes_remove_finished_one_offs() {
+    let cluster = Cluster::start();
+    cluster.apply(&stack("shop", "sleep 1000", ""));
+    cluster.ok(&["run", "-d", "--name", "unfinished", "shop/s"]);
+    for (kind, command, code) in [("container", "true", 0), ("system", "false", 1)] {
+        assert_eq!(cluster.rctl(&["run", "--name", kind, "shop/s", command]).code, code);
+        wait::until("the one-off to be pruned", || {
+            let output = cluster.ok(&[kind, "prune", "-f"]);
+            if output.contains(&format!("removed container shop/{kind}")) { Ok(()) } else { Err(output) }
+        });
+        cluster.until_running(2);
+    }
+    cluster.down();
+}

@@ -1,9 +1,12 @@
 //! Garbage collection of the state: terminated tasks beyond the history limit, slots that no longer exist, removed
-//! services, and finished one-offs that are marked for removal.
+//! services, and finished one-offs that are marked for removal or have expired.
 
 use std::{sync::Arc, time::Duration};
 
-use roster_controller_core::state::{ClusterState, Service, command::Change};
+use roster_controller_core::{
+    protocol::EXPIRING_ONE_OFFS,
+    state::{ClusterState, Service, command::Change},
+};
 use roster_model::{
     id::{Slot, TaskId},
     task::Task,
@@ -13,6 +16,8 @@ use crate::{HISTORY, draft::Draft, replica::desired_slots::DesiredSlots};
 
 /// How long a finished one-off stays before its automatic removal, so that watchers can see how it exited.
 pub const LINGER: Duration = Duration::from_secs(5);
+/// Finished one-offs that stay listed in the whole cluster.
+const ONE_OFFS_KEPT: usize = 100;
 
 pub(crate) fn reconcile(draft: &mut Draft) {
     retire(draft);
@@ -43,22 +48,28 @@ pub(crate) fn reconcile(draft: &mut Draft) {
     }
 }
 
-/// Removes one-offs that have finished and are marked for automatic removal.
+/// Removes the finished one-offs that are marked for automatic removal, and the oldest of the others.
 fn retire(draft: &mut Draft) {
-    let ends = |service: &&Arc<Service>| {
-        !service.removing && service.one_off.as_ref().is_some_and(|one_off| one_off.remove_when_ended)
-    };
-    let ending: Vec<Arc<Service>> = draft.state.services.values().filter(ends).cloned().collect();
-    for service in ending {
-        let Some(last) = draft.state.newest_task(&service.id, &Slot::Replica(1)) else { continue };
-        if !last.status.state.is_terminal() {
-            continue;
+    let (mut due, mut kept) = (Vec::new(), Vec::new());
+    for service in draft.state.services.values().filter(|service| !service.removing) {
+        if let Some(one_off) = &service.one_off
+            && let Some(last) = draft.state.newest_task(&service.id, &Slot::Replica(1))
+            && last.status.state.is_terminal()
+        {
+            let list = if one_off.remove_when_ended { &mut due } else { &mut kept };
+            list.push((draft.clock.since_transition(last), service.id.clone()));
         }
-        let left = LINGER.saturating_sub(draft.clock.since_transition(last));
+    }
+    if kept.len() > ONE_OFFS_KEPT && draft.state.controllers_support(EXPIRING_ONE_OFFS) {
+        kept.sort_unstable();
+        due.extend(kept.drain(ONE_OFFS_KEPT..));
+    }
+    for (age, service) in due {
+        let left = LINGER.saturating_sub(age);
         if !left.is_zero() {
             draft.wake_in(left);
         } else if !draft.full() {
-            draft.push(Change::Retire { service: service.id.clone() });
+            draft.push(Change::Retire { service });
         }
     }
 }
@@ -74,4 +85,37 @@ fn superfluous(state: &ClusterState, service: &Service, slot: &Slot, wanted: boo
     tasks.retain(|task| task.status.state.is_terminal());
     tasks.truncate(tasks.len().saturating_sub(kept));
     tasks.into_iter().map(|task| &task.id).filter(|task| Some(*task) != inspected).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use roster_controller_core::state::{MAX_SERVICES, command::Outcome};
+    use roster_model::{cause::Cause, spec::ServiceSpec, task::TaskState};
+
+    use super::*;
+    use crate::world::{World, service_id};
+
+    #[test]
+    fn finished_one_offs_expire_and_do_not_count_as_services() {
+        let (mut world, spec) = (World::default(), ServiceSpec::of_image("web:1", 0));
+        world.describe("a", Default::default());
+        world.put(&[("web0", spec.clone())], false);
+        world.once("running", "web0", false);
+        for number in 0..=ONE_OFFS_KEPT {
+            let name = format!("run{number}");
+            world.once(&name, "web0", false);
+            world.plan();
+            let task = world.state.newest_task(&service_id(&name), &Slot::Replica(1)).unwrap().clone();
+            world.report(&task, TaskState::Complete, Some(Cause::Exited { code: 0 }));
+            world.advance(Duration::from_secs(1));
+        }
+        world.plan();
+        let exists = |name| world.state.services.contains_key(&service_id(name));
+        assert_eq!(["running", "run0", "run1"].map(exists), [true, false, true]);
+
+        let names: Vec<String> = (0..MAX_SERVICES - 1).map(|number| format!("web{number}")).collect();
+        let services: Vec<_> = names.iter().map(|name| (name.as_str(), spec.clone())).collect();
+        assert_eq!(world.put(&services, false), Outcome::Applied);
+        assert!(matches!(world.once("excess", "web0", false), Outcome::Refused(_)));
+    }
 }

@@ -2,10 +2,17 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use roster_model::{event::Action, id::ServiceId, spec::ServiceSpec};
+use roster_model::{
+    event::Action,
+    id::{ServiceId, Slot},
+    spec::ServiceSpec,
+};
 
 use super::Edit;
-use crate::state::{OneOff, Service, command::Refusal};
+use crate::{
+    protocol::EXPIRING_ONE_OFFS,
+    state::{OneOff, Service, command::Refusal},
+};
 
 impl Edit<'_> {
     pub(super) fn run_once(&mut self, id: &ServiceId, one_off: &OneOff, spec: &ServiceSpec) -> Result<(), Refusal> {
@@ -37,10 +44,20 @@ impl Edit<'_> {
         }
     }
 
-    /// Starts removing a finished one-off that is marked for automatic removal.
+    /// The number of one-offs that do not count towards the limit of services, because they have finished.
+    pub(super) fn exempt_one_offs(&self) -> usize {
+        if !self.state.controllers_support(EXPIRING_ONE_OFFS) {
+            return 0;
+        }
+        let one_offs = self.state.services.values().filter(|service| service.one_off.is_some());
+        let tasks = one_offs.filter_map(|service| self.state.newest_task(&service.id, &Slot::Replica(1)));
+        tasks.filter(|task| task.status.state.is_terminal()).count()
+    }
+
+    /// Starts removing a finished one-off that is marked for automatic removal, or has expired.
     pub(super) fn retire(&mut self, id: &ServiceId) {
-        let retires = |service: &&Arc<Service>| service.one_off.as_ref().is_some_and(|it| it.remove_when_ended);
-        if self.state.services.get(id).filter(retires).is_some() {
+        let Some(one_off) = self.state.services.get(id).and_then(|service| service.one_off.as_ref()) else { return };
+        if one_off.remove_when_ended || self.state.controllers_support(EXPIRING_ONE_OFFS) {
             self.begin_removal(id);
         }
     }

@@ -274,7 +274,7 @@ impl Edit<'_> {
     }
 
     pub(super) fn refuse_beyond_limits(&self) -> Result<(), Refusal> {
-        let count = self.state.services.len() - self.state.containers().count();
+        let count = self.state.services.len() - self.state.containers().count() - self.exempt_one_offs();
         if count > MAX_SERVICES {
             let text =
                 format!("the cluster would have {count} services, {MAX_SERVICES} are allowed: remove some first");
