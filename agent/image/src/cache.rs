@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     digest::Digest,
     error::ImageError,
-    index::{Index, write_durably},
+    index::{ImageRecord, Index, write_durably},
 };
 use crate::layer::BuiltLayer;
 
@@ -103,6 +103,15 @@ impl BuildCache {
         }
     }
 
+    /// Evicts the steps of a removed image that no image in the index shares, so that their space is freed.
+    pub(super) fn evict_image(&mut self, image: &ImageRecord, index: &Index) {
+        let mut unused: BTreeSet<Digest> = image.layers.iter().map(|layer| layer.chain).collect();
+        for layer in index.images.values().flat_map(|image| &image.layers) {
+            unused.remove(&layer.chain);
+        }
+        self.layers.retain(|_, record| !unused.contains(&record.layer.chain));
+    }
+
     /// Removes all records.
     pub(super) fn clear(&mut self) {
         *self = Self::default();
@@ -117,7 +126,7 @@ fn today() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::index::{ImageRecord, LayerRecord};
+    use crate::index::LayerRecord;
 
     #[test]
     fn old_and_large_steps_are_forgotten_unless_an_image_has_them() {

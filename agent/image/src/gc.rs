@@ -1,8 +1,11 @@
 //! Image garbage collection: removes long-unused images when the disk fills up, and reports which images cannot be
 //! pulled again.
 //!
-//! The leader triggers it periodically, because it knows which images services may roll back to and what other nodes
-//! have. Guarantee: an image is removed only if nothing uses it, and its registry or two other nodes have it.
+//! The leader triggers it periodically and after builds, because it knows which images services may roll back to and
+//! what other nodes have.
+//!
+//! Guarantee: an image is removed only if nothing uses it, and it has no tag or its registry or two other nodes
+//! have it.
 
 use std::{
     collections::HashSet,
@@ -11,6 +14,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use roster_model::spec::sent_files;
 use roster_proto::wire;
 use roster_util::disk_space::is_filling;
 use roster_util::task::blocking;
@@ -24,7 +28,8 @@ use super::{
     store::Store,
 };
 
-/// An image used within this period is not removed.
+/// An image used within this period is not removed, because an apply may be about to use it. Replaced builds are
+/// exempt.
 const UNUSED_FOR: Duration = Duration::from_secs(3600);
 
 impl ImageStore {
@@ -43,8 +48,25 @@ impl ImageStore {
                 // Ignore errors: the image may just have been removed.
                 _ = File::open(store.blob_path(*id)).and_then(|blob| blob.set_modified(SystemTime::now()));
             }
-            remove_old(&store, |index, id| !in_use.contains(&id) && (surplus.contains(&id) || is_pulled(index, id)))?;
+            let deployed = store.deployed.lock().clone();
+            remove_old(&store, |index, id, age| {
+                if in_use.contains(&id) {
+                    return false;
+                }
+                let tags = tags(index, id);
+                if age < UNUSED_FOR {
+                    return tags.is_empty() && deployed.contains(&id) && !is_pulled(index, id);
+                }
+                tags.iter().all(|tag| tag.starts_with(sent_files::NAME_PREFIX))
+                    || surplus.contains(&id)
+                    || is_pulled(index, id)
+            })?;
             let index = store.index();
+            {
+                let mut deployed = store.deployed.lock();
+                deployed.extend(in_use);
+                deployed.retain(|id| index.images.contains_key(id));
+            }
             let kept = index.images.keys().filter(|id| !is_pulled(&index, **id)).map(|id| {
                 let names = index.names_of(*id).into_iter().filter(|name| !name.contains('@'));
                 wire::ImageKept { id: id.to_string(), names: names.map(str::to_owned).collect() }
@@ -56,7 +78,7 @@ impl ImageStore {
 }
 
 /// Removes images, least recently used first, until the disk has enough free space.
-fn remove_old(store: &Store, may_go: impl Fn(&Index, Digest) -> bool) -> Result<(), ImageError> {
+fn remove_old(store: &Store, may_go: impl Fn(&Index, Digest, Duration) -> bool) -> Result<(), ImageError> {
     let dir = store.layer_dir();
     let failed = |error: io::Error| ImageError::io("measure", &dir, error);
     if !is_filling(&dir, false).map_err(failed)? {
@@ -66,26 +88,37 @@ fn remove_old(store: &Store, may_go: impl Fn(&Index, Digest) -> bool) -> Result<
     let mut old: Vec<(Duration, Digest)> = index
         .images
         .keys()
-        .filter(|id| may_go(&index, **id))
         .filter_map(|id| {
             let used = store.blob_path(*id).metadata().and_then(|blob| blob.modified()).ok()?;
             Some((used.elapsed().unwrap_or_default(), *id))
         })
-        .filter(|(age, _)| *age >= UNUSED_FOR)
+        .filter(|(age, id)| may_go(&index, *id, *age))
         .collect();
     old.sort_unstable();
     while let Some((age, id)) = old.pop()
         && is_filling(&dir, true).map_err(failed)?
     {
-        let names = index.names_of(id).join(", ");
-        tracing::info!(image = %id, names, hours = age.as_secs() / 3600, "removing an unused image: the disk is filling up");
         let writing = store.write_lock();
         let mut index = (*store.index()).clone();
-        index.images.remove(&id);
+        // A build may have tagged the image again meanwhile.
+        if !may_go(&index, id, age) {
+            continue;
+        }
+        let Some(image) = index.images.remove(&id) else { continue };
+        let names = index.names_of(id).join(", ");
+        tracing::info!(image = %id, names, hours = age.as_secs() / 3600, "removing an unused image: the disk is filling up");
         index.names.retain(|_, of| *of != id);
+        // The cache's file needs no update, because records without a layer are dropped when it is read.
+        store.built.lock().evict_image(&image, &index);
         store.freeing(|| store.replace_index(&writing, index).and_then(|()| store.sweep(&writing)))?;
     }
     Ok(())
+}
+
+/// The image's tags in their short form.
+fn tags(index: &Index, id: Digest) -> Vec<String> {
+    let tags = index.names_of(id).into_iter().filter(|name| !name.contains('@'));
+    tags.map(|tag| Name::parse(tag).map_or_else(|_| tag.to_owned(), |name| name.familiar())).collect()
 }
 
 /// Whether the image came from a registry, which presumably still has it.

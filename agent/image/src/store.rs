@@ -54,6 +54,8 @@ pub(super) struct Store {
     /// The build cache.
     pub(super) built: Mutex<BuildCache>,
     pub(super) shortages: Shortages,
+    /// The images that garbage collection has seen in use since the agent started.
+    pub(super) deployed: Mutex<HashSet<Digest>>,
     users: Users,
 }
 
@@ -91,6 +93,7 @@ impl Store {
             expected: Mutex::default(),
             built: Mutex::default(),
             shortages: Shortages::default(),
+            deployed: Mutex::default(),
             users,
         };
         let staging = store.staging_dir();

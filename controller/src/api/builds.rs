@@ -3,7 +3,7 @@
 //! Guarantees: builds of one project go to the same node while it is Ready, because that node has the build cache. The
 //! build is cancelled when the caller disconnects.
 
-use std::{cmp::Reverse, time::Duration};
+use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use roster_controller_core::state::ClusterState;
@@ -24,12 +24,14 @@ use super::{
     validate::image_reference_allowed,
 };
 use crate::{
-    dispatch::broker::{Answer, AskError, AskErrors, Part, Upload},
+    dispatch::broker::{Answer, AskError, AskErrors, Broker, Part, Upload},
     forward::Origin,
 };
 
 /// Timeout for the caller's first message, which says what to build.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for a node to remove old images.
+const COLLECTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum total size of a build's secrets, in bytes.
 const MAX_SECRETS: usize = 1 << 20;
 
@@ -60,11 +62,15 @@ impl Builds for Api {
                 return Ok(());
             }
             let result = tokio::select! {
-                built = follow(answer, &replies, nodes.len() > 1) => built?,
+                built = follow(answer, &replies, nodes.len() > 1) => built,
                 broken = feed(input, upload) => match broken? {},
             };
-            let Some(result) = result else { return Ok(()) };
             let state = cluster.read();
+            let Ok(Some(result)) = result else {
+                // The build may have failed for lack of space.
+                tokio::spawn(collect_garbage(state, broker, vec![node]));
+                return result.map(drop);
+            };
             let sharing = Sharing {
                 cluster: &cluster,
                 state: &state,
@@ -76,6 +82,8 @@ impl Builds for Api {
             let kind = share::kind(&state, node.as_str());
             let Shared { images, problems } = sharing.one(&kind, &result.image, order.names, Vec::new()).await;
             images::architectures::note_new_image(&cluster, &broker).await;
+            let holders = state.nodes.keys().filter(|id| images.iter().any(|image| image.node == id.as_str()));
+            tokio::spawn(collect_garbage(cluster.read(), broker.clone(), holders.cloned().collect()));
             // The caller may have disconnected by now.
             _ = replies.send(Ok(reply(Reply::Images(wire::BuildImages { images, problems })))).await;
             Ok(())
@@ -97,6 +105,28 @@ impl Api {
         }
         Err(AskErrors(unreachable).into())
     }
+}
+
+/// Has the nodes remove old images if they are short of space. Builds can fill a disk between two periodic checks.
+async fn collect_garbage(state: Arc<ClusterState>, broker: Arc<Broker>, mut nodes: Vec<NodeId>) {
+    let in_use = match images::in_use(&state) {
+        Ok(in_use) => Vec::from_iter(in_use),
+        Err(status) => {
+            tracing::warn!(reason = status.message(), "cannot determine which images are in use; none is removed");
+            return;
+        }
+    };
+    nodes.retain(|node| state.node_knows(node, Feature::DirectImages));
+    let requests = nodes.iter().map(async |node| {
+        let request = AgentRequest::ImageCare(wire::ImageCare { in_use: in_use.clone(), surplus: Vec::new() });
+        let response = async { broker.ask(node, request).await?.next().await.transpose() };
+        match tokio::time::timeout(COLLECTION_TIMEOUT, response).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(error)) => tracing::debug!(%node, %error, "cannot remove old images after a build"),
+            Err(_) => tracing::debug!(%node, "removing old images after a build timed out"),
+        }
+    });
+    futures::future::join_all(requests).await;
 }
 
 fn reply(part: Reply) -> wire::BuildResponse {

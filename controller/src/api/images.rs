@@ -238,7 +238,16 @@ pub(super) async fn relay(
 
 /// The images that services use or may roll back to, as written in their specs.
 pub(crate) fn in_use(state: &ClusterState) -> Result<BTreeSet<String>, Status> {
-    let mut in_use: BTreeSet<String> = state.image_users().into_keys().map(str::to_owned).collect();
+    let mut in_use = BTreeSet::new();
+    for (image, mut users) in state.image_users() {
+        // A finished one-off never starts again.
+        users.retain(|user| {
+            user.one_off.is_none() || !state.tasks_of(&user.id).any(|task| task.status.state.is_terminal())
+        });
+        if !users.is_empty() {
+            in_use.insert(image.to_owned());
+        }
+    }
     in_use.extend(previous_images(state)?);
     Ok(in_use)
 }

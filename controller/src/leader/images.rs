@@ -3,8 +3,8 @@
 //! garbage-collect old images when their disks fill up, and keeps the recorded architectures of services' images current.
 //!
 //! Guarantees: one image is copied at a time, and without a drain only after two checks found it on one node, so that a
-//! flapping node triggers nothing; a node is never told to remove one of the last two copies. Deliberately absent: a
-//! persistent record of which node has which image; the nodes are queried instead.
+//! flapping node triggers nothing; a node is never told to remove one of the last two tagged copies. Deliberately
+//! absent: a persistent record of which node has which image; the nodes are queried instead.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -53,6 +53,8 @@ struct Copies(BTreeMap<Key, Copy>);
 #[derive(Debug, Default)]
 struct Copy {
     nodes: BTreeSet<NodeId>,
+    /// The nodes on which the image has a tag. The others remove it when they need space.
+    tagged_on: BTreeSet<NodeId>,
     names: BTreeSet<String>,
     /// A reference by ID through which a service or a rollback uses the image, which then needs no tag.
     used_as: Option<String>,
@@ -247,6 +249,9 @@ impl Copies {
         for image in images {
             let copy = self.0.entry((kind.clone(), image.id)).or_default();
             copy.nodes.insert(node.clone());
+            if !image.names.is_empty() {
+                copy.tagged_on.insert(node.clone());
+            }
             copy.names.extend(image.names);
         }
     }
@@ -285,7 +290,7 @@ impl Copies {
     /// The images on this node that two other nodes store.
     fn surplus(&self, state: &ClusterState, node: &NodeId) -> Vec<String> {
         let is_surplus = |((_, id), copy): &(&Key, &Copy)| {
-            let mut keepers: Vec<&NodeId> = copy.nodes.iter().filter(|node| state.node_is_ready(node)).collect();
+            let mut keepers: Vec<&NodeId> = copy.tagged_on.iter().filter(|node| state.node_is_ready(node)).collect();
             // Always choose the same nodes.
             keepers.sort_by_key(|keeper| (is_drained(state, keeper), share::weight(keeper, id)));
             copy.nodes.contains(node) && keepers.len() > share::COPIES && !keepers[..share::COPIES].contains(&node)
@@ -356,5 +361,15 @@ mod tests {
         };
         assert!(is_replicated(&id) && is_replicated("abababababab") && is_replicated(&format!("shop:1@{id}")));
         assert!(!is_replicated("shop:1") && !is_replicated(&id.replace("ab", "cd")));
+    }
+
+    #[test]
+    fn untagged_copies_do_not_make_a_tagged_one_surplus() {
+        let world = world();
+        for tagged in ["a", "b", "c", "d"].map(node_id) {
+            let mut copies = copies(&world, &["a", "b", "c", "d"], &kept("1", &[]));
+            copies.add(&world.state, &tagged, vec![kept("1", &["shop:1"])]);
+            assert_eq!(copies.surplus(&world.state, &tagged), [""; 0]);
+        }
     }
 }

@@ -220,3 +220,29 @@ fn old_images_go_when_a_disk_fills_up_but_not_what_is_used_or_cannot_be_had_agai
     registry.kill().and_then(|()| registry.wait()).expect("it ends");
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn rebuilds_do_not_fill_the_disk_and_leave_tagged_images_and_the_rollback_target() {
+    let cluster = Cluster::start_on_a_small_disk("agent", "96m");
+    let directory = tempfile::tempdir().expect("a directory");
+    let context = directory.path().to_string_lossy();
+    let write_version = |number: u32| {
+        let text = format!("FROM roster-hello\nRUN echo {number} > /version && head -c 5000000 /dev/zero > /large\n");
+        fs::write(directory.path().join("Dockerfile"), text).expect("the directory is writable");
+    };
+    write_version(0);
+    cluster.ok(&["build", "-t", "localhost/tagged:1", &context]);
+    for number in 1..=24 {
+        write_version(number);
+        cluster.apply(&format!(
+            "name: shop\nservices:\n  web: {{build: '{context}', network_mode: none, init: true, \
+             command: [sleep, '1000'], deploy: {{update_config: {{monitor: 0s}}}}}}\n"
+        ));
+        cluster.ok(&["run", "shop/web", "true"]);
+    }
+    assert!(cluster.ok(&["image", "ls"]).contains("localhost/tagged"));
+    cluster.ok(&["rollback", "shop"]);
+    assert_eq!(cluster.ok(&["exec", "web", "--", "cat", "/version"]), "23\n");
+    cluster.down();
+}
