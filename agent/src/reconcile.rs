@@ -442,9 +442,9 @@ impl<R: Runtime> Reconciler<R> {
                 work.step_number += 1;
                 let number = work.step_number;
                 let span = info_span!("step", %task, verb = %step.verb());
-                let (runtime, permits) = (self.parts.runtime.clone(), self.permits.of(step.verb()));
+                let (runtime, permits) = (self.parts.runtime.clone(), self.permits.clone());
                 let run = async move {
-                    let _permit = permits.acquire_owned().await;
+                    let _permits = permits.acquire(step.verb()).await;
                     debug!("starting");
                     let began = Instant::now();
                     let result = execute(&*runtime, &step).await;

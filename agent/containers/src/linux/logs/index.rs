@@ -12,6 +12,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
     fs, io,
     path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering},
     time::{Duration, SystemTime},
 };
 
@@ -49,7 +50,13 @@ pub(in crate::linux) struct Label {
     first_failure: bool,
 }
 
+type Start = (ServiceId, Slot, Timestamp, TaskId);
+
 impl Label {
+    fn start(&self, task: &TaskId) -> Start {
+        (self.service.clone(), self.slot.clone(), self.started, task.clone())
+    }
+
     pub(in crate::linux) fn new(assignment: &Assignment, started: Timestamp) -> Self {
         let digest = Sha256::digest(serde_json::to_vec(&assignment.spec).unwrap_or_default());
         let (service, slot) = (assignment.service.clone(), assignment.slot.clone());
@@ -88,13 +95,25 @@ pub struct LogIndex {
     containers: [PathBuf; 2],
     /// The result of the last scan, so that the next one need not read final logs again.
     known: Mutex<BTreeMap<TaskId, Log>>,
+    /// The labelled logs in the order of each replica's starts, so that finding a predecessor needs no scan.
+    starts: Mutex<BTreeSet<Start>>,
+    /// Whether `starts` includes the logs of earlier agents.
+    is_scanned: AtomicBool,
     removed: Notify,
 }
 
 impl LogIndex {
     pub(in crate::linux) fn new(data_dir: &Path, containers: [PathBuf; 2]) -> Self {
         let (logs, deletions) = (data_dir.join("logs"), data_dir.join("history/deleted-logs"));
-        Self { logs, deletions, containers, known: Mutex::default(), removed: Notify::new() }
+        Self {
+            logs,
+            deletions,
+            containers,
+            known: Mutex::default(),
+            starts: Mutex::default(),
+            is_scanned: AtomicBool::new(false),
+            removed: Notify::new(),
+        }
     }
 
     /// Labels a task's log, unless an earlier start of the task has done so.
@@ -104,7 +123,9 @@ impl LogIndex {
             return Ok(());
         }
         fs::create_dir_all(&directory)?;
-        fs::write(directory.join(LABEL), serde_json::to_vec(label)?)
+        fs::write(directory.join(LABEL), serde_json::to_vec(label)?)?;
+        self.starts.lock().insert(label.start(task));
+        Ok(())
     }
 
     /// Labels the log of a container that an agent of an earlier release has started.
@@ -117,16 +138,25 @@ impl LogIndex {
 
     /// Records that the task has failed, and whether that begins a series of failures.
     pub(in crate::linux) fn note_failure(&self, task: &TaskId, now: Timestamp) -> io::Result<()> {
-        let mut logs = self.scan()?;
-        let Some(own) = logs.remove(task).and_then(|log| log.label).filter(|own| own.failed.is_none()) else {
-            return Ok(());
+        if !self.is_scanned.load(Ordering::Acquire) {
+            drop(self.scan()?);
+        }
+        let read_label = |task: &TaskId| read_json::<Label>(&self.logs.join(task.as_str()).join(LABEL));
+        // Held until the label is written, because the replica's next failure reads it.
+        let starts = self.starts.lock();
+        let Some(own) = read_label(task)?.filter(|own| own.failed.is_none()) else { return Ok(()) };
+        let previous = match starts.range(..own.start(task)).next_back() {
+            Some((service, slot, _, previous)) if *service == own.service && *slot == own.slot => {
+                read_label(previous)?.filter(|label| label.spec == own.spec)
+            }
+            _ => None,
         };
-        let labels = logs.values().filter_map(|log| log.label.as_ref());
-        let earlier =
-            labels.filter(|it| (&it.service, &it.slot) == (&own.service, &own.slot) && it.started <= own.started);
-        let previous = earlier.max_by_key(|it| it.started).filter(|it| it.spec == own.spec);
         let first_failure = previous.and_then(|it| it.failed).is_none_or(|failed| now.since(failed) > REPEAT_WINDOW);
-        write_json(&self.logs.join(task.as_str()).join(LABEL), &Label { failed: Some(now), first_failure, ..own })
+        write_json(&self.logs.join(task.as_str()).join(LABEL), &Label { failed: Some(now), first_failure, ..own })?;
+        // A scan takes the two locks in the opposite order.
+        drop(starts);
+        self.known.lock().remove(task);
+        Ok(())
     }
 
     /// Call this before the container is removed. The log's age counts from now, however long ago its last line was.
@@ -196,7 +226,12 @@ impl LogIndex {
         for (index, limit) in excess {
             let (task, log) = ended[index];
             match fs::remove_dir_all(self.logs.join(task.as_str())) {
-                Ok(()) => record(&mut deletions, log, reason(retention, limit)),
+                Ok(()) => {
+                    if let Some(label) = &log.label {
+                        self.starts.lock().remove(&label.start(task));
+                    }
+                    record(&mut deletions, log, reason(retention, limit));
+                }
                 Err(error) => result = result.and(Err(error)),
             }
         }
@@ -222,10 +257,14 @@ impl LogIndex {
             let Entry::Vacant(entry) = known.entry(task) else { continue };
             let task = entry.key();
             match measure(&self.logs.join(task.as_str()), !containers.contains(task)) {
-                Ok(log) => _ = entry.insert(log),
+                Ok(log) => {
+                    self.starts.lock().extend(log.label.as_ref().map(|label| label.start(task)));
+                    entry.insert(log);
+                }
                 Err(error) => tracing::warn!(%task, "cannot inspect its log: {error}"),
             }
         }
+        self.is_scanned.store(true, Ordering::Release);
         Ok(known)
     }
 }

@@ -91,3 +91,19 @@ fn the_age_of_a_log_counts_from_the_removal_of_its_container() {
     index.prune(Retention { bytes: 1 << 20, age: Some(Duration::from_secs(3600)) }, SystemTime::now().into()).unwrap();
     assert_eq!(tasks(&index, wire::FindLogs::default()), ["quiet"]);
 }
+
+#[test]
+fn only_the_first_failure_after_a_restart_scans_the_logs() {
+    let directory = tempfile::tempdir().unwrap();
+    let fail = |index: &LogIndex, task, minute| {
+        index.note_failure(&add(index, task, "shop/web", "1", minute), Timestamp(minute * MINUTE)).unwrap();
+    };
+    fail(&open(directory.path()), "a", 1);
+    let index = open(directory.path());
+    fail(&index, "b", 2);
+    // A scan would fail without this directory.
+    fs::remove_dir(&index.containers[0]).unwrap();
+    fail(&index, "c", 3);
+    let logs = open(directory.path()).find(&wire::FindLogs::default()).unwrap().logs;
+    assert_eq!(logs.iter().map(|log| log.first_failure).collect::<Vec<_>>(), [true, false, false]);
+}
