@@ -44,6 +44,36 @@ impl Drop for Server {
     }
 }
 
+/// A client of the page's HTTP API.
+#[derive(Debug)]
+pub struct Session<'a> {
+    netns: &'a Netns,
+    origin: String,
+    token: String,
+}
+
+impl<'a> Session<'a> {
+    /// `url` is the line that the server has printed.
+    pub fn login(netns: &'a Netns, url: &str) -> Result<Self, String> {
+        let (origin, token) = url.split_once("/#token=").ok_or_else(|| format!("{url} has no token"))?;
+        let mut session = Self { netns, origin: origin.to_owned(), token: token.to_owned() };
+        session.token = session.request("POST", "/login")?;
+        Ok(session)
+    }
+
+    pub fn get(&self, path: &str) -> Result<Value, String> {
+        serde_json::from_str(&self.request("GET", path)?).map_err(|error| format!("{path}: {error}"))
+    }
+
+    fn request(&self, method: &str, path: &str) -> Result<String, String> {
+        let Self { netns, origin, token } = self;
+        let mut curl = netns.command("curl");
+        curl.args(["-fsS", "--noproxy", "*", "-X", method, &format!("{origin}{path}")]);
+        curl.args(["-H", &format!("Origin: {origin}"), "-H", &format!("Authorization: Bearer {token}")]);
+        crate::processes::run(&mut curl)
+    }
+}
+
 /// Runs a script of `lib/ui/tests`, and answers its requests. Returns whether it succeeded.
 pub fn browse(netns: &Netns, script: &[&str], mut answer: impl FnMut(&[Value]) -> Value) -> bool {
     let directory = repository().join("lib/ui");

@@ -26,9 +26,15 @@ fn selects_nodes(filter: &Filter) -> bool {
 /// One sample of the counters of each container or node, with its time in microseconds. The page computes the rates.
 pub(crate) async fn current(State(app): Shared, Query(filter): Query<Filter>) -> Result<Json<Value>> {
     let nodes = selects_nodes(&filter);
-    // As a target, a stack's name could also be that of a service.
-    let targets = filter.task.or(filter.service).or(filter.node).into_iter().collect();
-    let response = app.containers().stats(wire::StatsRequest { targets, nodes }).await?.into_inner();
+    let target = filter.task.or(filter.service).or(filter.node);
+    let is_stack = target.is_none() && !nodes;
+    // The slash distinguishes a stack from a service of the same name.
+    let targets = target.or(filter.stack.as_ref().map(|stack| format!("{stack}/"))).into_iter().collect();
+    let response = match app.containers().stats(wire::StatsRequest { targets, nodes }).await {
+        // A removed stack still has a page.
+        Err(status) if is_stack && status.code() == tonic::Code::NotFound => wire::StatsResponse::default(),
+        response => response?.into_inner(),
+    };
     let is_selected = |task: &&wire::TaskUsage| {
         filter.stack.as_ref().is_none_or(|stack| task.service.split('/').next() == Some(stack))
     };

@@ -8,7 +8,7 @@ use roster_tests::{
     docker_api::prometheus,
     drive::Rctl,
     lab::{Daemon, cluster::TestCluster},
-    ui::{Server, browse},
+    ui::{Server, Session, browse},
     wait,
 };
 use serde_json::{Value, json};
@@ -142,5 +142,29 @@ volumes: {data: {x-snapshots: {every: 1s, max_pause: 1ms}}}
     cluster.start_daemon("h1", Daemon::Controller);
     cluster.until_nodes("Ready", &["h1", "h2", "h3"]);
     cluster.ok(&["rm", "--volumes", "monitoring"]);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_usage_of_a_stack_involves_only_its_own_nodes() {
+    let cluster = TestCluster::up(2, 1);
+    for (stack, service, node) in [("shop", "web", "h1"), ("other", "shop", "h2")] {
+        cluster.apply(&format!(
+            "name: {stack}\nservices:\n  {service}: {{image: roster-hello, network_mode: none, \
+             stop_grace_period: 1s, deploy: {{placement: {{constraints: [node.hostname == {node}]}}}}}}\n"
+        ));
+    }
+    let operator = cluster.lab.operator().unwrap();
+    let mut server =
+        Server::start(operator.command(bin("rctl")).envs(cluster.lab.environment()).args(["ui", "--no-open"]));
+    let session = Session::login(&operator, &server.line()).unwrap();
+    cluster.signal("h2", Daemon::Agent, Signal::SIGKILL);
+    for (stack, samples) in [("shop", 1), ("removed", 0), ("shopp", 0)] {
+        let usage = session.get(&format!("/api/stats?stack={stack}")).unwrap();
+        assert_eq!((usage["samples"].as_array().unwrap().len(), &usage["failures"]), (samples, &json!([])), "{usage}");
+    }
+    drop(server);
+    cluster.start_daemon("h2", Daemon::Agent);
     cluster.down();
 }
