@@ -345,6 +345,11 @@ impl LinuxRuntime {
         VolumeMoves::new(Arc::clone(self.containers.volumes()))
     }
 
+    /// Notified when volumes may have been created, changed or removed, except by a container's own writes.
+    pub fn volume_changes(&self) -> &tokio::sync::watch::Sender<()> {
+        &self.containers.volume_changes
+    }
+
     pub fn write_scanner(&self, prefixes: Vec<String>) -> WriteScanner {
         WriteScanner::new(Arc::clone(self.containers.volumes()), prefixes)
     }

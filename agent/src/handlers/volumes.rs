@@ -38,6 +38,12 @@ pub(super) async fn answer(
     archive: Archive,
     answers: Answers,
 ) -> Result<(), Failure> {
+    let result = dispatch(host, request, archive, answers).await;
+    host.runtime.volume_changes().send_replace(());
+    result
+}
+
+async fn dispatch(host: &HostHandlers, request: Request, archive: Archive, answers: Answers) -> Result<(), Failure> {
     let runtime = &host.runtime;
     match request {
         Request::WatchWrites(order) => watch_writes(runtime, order, answers).await,
@@ -103,16 +109,21 @@ pub(super) async fn answer(
 
 async fn watch_writes(runtime: &LinuxRuntime, order: wire::WatchWrites, answers: Answers) -> Result<(), Failure> {
     let (mut scanner, mut reported) = (runtime.write_scanner(order.prefixes), None);
+    let mut changes = runtime.volume_changes().subscribe();
     loop {
         let scanned;
         (scanned, scanner) = blocking(move || (scanner.scan(), scanner)).await;
         let volumes = scanned?;
+        let are_all_written = volumes.values().all(|is_written| *is_written);
         if reported.as_ref() != Some(&volumes) {
             reported = Some(volumes.clone());
             // If the leader has gone, this future is dropped.
             _ = answers.send(output(Answer::Written(wire::WrittenVolumes { volumes }))).await;
         }
         tokio::time::sleep(SCAN_INTERVAL).await;
+        if are_all_written {
+            changes.changed().await.expect("the runtime holds the sender");
+        }
     }
 }
 

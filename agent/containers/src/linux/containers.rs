@@ -142,6 +142,8 @@ pub struct Containers {
     inspected: watch::Sender<BTreeSet<TaskId>>,
     /// Notified when a container with a socket for the Docker API has started.
     pub(super) new_api_socket: Notify,
+    /// Notified when volumes may have been created, changed or removed.
+    pub(super) volume_changes: watch::Sender<()>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -200,6 +202,7 @@ impl Containers {
             pause_locks: snapshot_pause::PauseLocks::default(),
             inspected: watch::Sender::default(),
             new_api_socket: Notify::new(),
+            volume_changes: watch::Sender::default(),
         };
         let readied = containers.recover_kept().and_then(|()| containers.evict_kept());
         readied.map_err(|error| OpenError::new("prepare the kept containers".to_owned(), error))?;

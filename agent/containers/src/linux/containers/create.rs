@@ -63,6 +63,7 @@ impl Containers {
         let existing = super::api_socket::without(assignment);
         self.volumes.merge_project_files(assignment, image.sent_layers).await?;
         let mut volumes = self.volumes.ready(&without_absent_sockets(&existing), self.layers_of(&image)).await?;
+        self.volume_changes.send_replace(());
         let sent = SentFiles::new(&assignment.spec, image.sent_layers, &self.layer_dir(&assignment.task));
         volumes.sources.extend(sent.sources());
         let assignment = &*self.with_api_socket(assignment);
