@@ -112,6 +112,8 @@ directory, sent files, or a loaded or built image. With --force it is removed in
 data wait for the data, others start elsewhere, and containers still on the node keep running until its agent stops. \
 To rejoin, a host needs a new token (`rctl token create`).
 
+A controller on the same host stays a member until `rctl cluster remove`.
+
 Examples:
   rctl node drain vm1 && rctl node rm vm1
   rctl node rm vm7 --force          a host that has just died")]

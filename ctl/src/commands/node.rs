@@ -1,11 +1,12 @@
 //! `node`: lists nodes and changes their availability and labels.
 
+mod controllers;
 mod drain;
 mod drain_volumes;
 
 use std::collections::BTreeMap;
 
-use roster_client::{Client, ConnectOptions};
+use roster_client::{Client, ConnectOptions, Transport};
 use roster_model::{node::Node, time::Timestamp, units::HumanDuration};
 use roster_proto::wire::{self, node::Availability};
 use roster_views::{cluster::brake_warning, node::NodeView};
@@ -26,7 +27,7 @@ use crate::{
 pub(super) async fn run(args: cli::Node, options: &ConnectOptions) -> Result<Outcome, Error> {
     let connect = async || roster_client::control(options).await;
     match args {
-        cli::Node::Ls(listing) => ls(&listing, &mut connect().await?).await,
+        cli::Node::Ls(listing) => ls(&listing, &roster_client::connected(options).await?).await,
         cli::Node::Add(args) => super::cluster::setup::add(args, options).await,
         cli::Node::Inspect { node, output, shape } => {
             let output = OutputOptions { format: output.output, shape: &shape };
@@ -54,11 +55,12 @@ pub(super) async fn run(args: cli::Node, options: &ConnectOptions) -> Result<Out
             }
             Ok(Outcome::Done)
         }
-        cli::Node::Rm(args) => remove(args, &mut connect().await?, options).await,
+        cli::Node::Rm(args) => remove(args, &roster_client::connected(options).await?).await,
     }
 }
 
-async fn ls(listing: &Listing, client: &mut Client) -> Result<Outcome, Error> {
+async fn ls(listing: &Listing, transport: &Transport) -> Result<Outcome, Error> {
+    let client = &mut roster_client::control_over(transport.clone());
     let Listed { nodes, load, brake, faults, settling, connections } = listed(client).await?;
     commands::note_if_empty(listing, &nodes, "no node has joined yet: start roster-agent on a host");
     let of = |node: &Node| load.get(&node.id).copied().unwrap_or_default();
@@ -71,6 +73,7 @@ async fn ls(listing: &Listing, client: &mut Client) -> Result<Outcome, Error> {
     )?;
     if listing.is_for_people() {
         anstream::eprint!("{warnings}");
+        controllers::warn_about_unreachable_voters(transport).await;
     }
     fault::warn(listing, faults)?;
     if listing.is_for_people() {
@@ -159,13 +162,18 @@ async fn label(args: Label, client: &mut Client) -> Result<Outcome, Error> {
     Ok(Outcome::Done)
 }
 
-async fn remove(args: RemoveNodes, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
+async fn remove(args: RemoveNodes, transport: &Transport) -> Result<Outcome, Error> {
+    let client = &mut roster_client::control_over(transport.clone());
     let RemoveNodes { nodes, force } = args;
     check_names(client, &nodes.nodes).await?;
-    let volumes = volume::listed(&mut roster_client::volumes(options).await?, Vec::new(), false).await?;
+    let known = listed(client).await?.nodes;
+    let volumes = volume::listed(&mut roster_client::volumes_over(transport.clone()), Vec::new(), false).await?;
     for node in nodes.nodes {
         client.remove_node(wire::RemoveNodeRequest { node: node.clone(), force }).await?;
         write_out(&format!("removed {node}\n"))?;
+        if let Some(removed) = known.iter().find(|known| known.id.as_str() == node) {
+            controllers::warn_if_one_remains(transport, removed).await;
+        }
         let stored = volumes.iter().filter(|volume| volume.nodes.iter().any(|holder| holder.as_str() == node));
         let names: Vec<&str> =
             stored.filter(|volume| !volume.services.is_empty()).map(|volume| volume.name.as_str()).collect();

@@ -247,3 +247,26 @@ fn a_controller_with_another_address_is_found_again() {
     cluster.on("h3").ok(&["apply", "--detach", &cluster.spec(&sleepers("a", 1)).to_string_lossy()]);
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn the_controller_of_a_removed_node_is_reported_until_it_is_removed_too() {
+    let cluster = TestCluster::up(4, 3);
+    let remove = |node| cluster.rctl(&["node", "rm", "--force", node]);
+    let without_controller = remove("h4");
+    assert_eq!((without_controller.code, without_controller.stderr.as_str()), (0, ""));
+    let removed = remove("h3");
+    assert!(removed.code == 0 && removed.stderr.contains("`rctl cluster remove h3`"), "{removed:?}");
+    cluster.kill("h3");
+    let until_warning = |expected: bool| {
+        wait::until("the warning to change", || {
+            let nodes = cluster.rctl(&["node", "ls"]);
+            let warns = nodes.stderr.contains("controller h3 is unreachable");
+            if nodes.code == 0 && warns == expected { Ok(()) } else { Err(nodes) }
+        });
+    };
+    until_warning(true);
+    cluster.ok(&["cluster", "remove", "--yes", "h3"]);
+    until_warning(false);
+    cluster.down();
+}
