@@ -2,7 +2,7 @@
 //!
 //! Proxies cut long responses and connections fail; the rest is then fetched with a range request (RFC 9110, 14.2). A
 //! registry without range support resends the whole blob, and the part already received is skipped. The download
-//! continues while it makes progress, and fails after [`TRIES`] attempts without any. The caller retries later.
+//! continues while it makes progress, and fails after at least [`TRIES`] attempts and [`Retries::outage`] without any.
 
 use std::time::Duration;
 
@@ -12,6 +12,8 @@ use reqwest::{
     Response, StatusCode,
     header::{CONTENT_RANGE, HeaderMap, RANGE},
 };
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     digest::Digest,
@@ -23,6 +25,16 @@ use crate::{
 const TRIES: u32 = 5;
 /// Backoff after the second attempt without progress, doubled for each further one.
 const DELAY: Duration = Duration::from_millis(200);
+const MAX_DELAY: Duration = Duration::from_secs(5);
+
+/// Shared by the downloads of one pull.
+#[derive(Clone)]
+pub(super) struct Retries {
+    /// How long a download is retried without progress.
+    pub(super) outage: Duration,
+    /// Cancelled when a download fails twice in a row. The registry may limit connections, so prefetches then end.
+    pub(super) parallel_downloads: CancellationToken,
+}
 
 pub(super) struct Download<'d> {
     registries: &'d Registries,
@@ -36,6 +48,7 @@ pub(super) struct Download<'d> {
     takes_ranges: bool,
     /// Consecutive attempts without progress.
     failures: u32,
+    retries: Retries,
 }
 
 struct Answer {
@@ -52,12 +65,15 @@ impl<'d> Download<'d> {
         digest: Digest,
         size: u64,
         from: u64,
+        retries: Retries,
     ) -> impl Stream<Item = Result<Bytes, ImageError>> + 'd {
-        let download = Self { registries, name, digest, size, at: from, answer: None, takes_ranges: true, failures: 0 };
+        let download =
+            Self { registries, name, digest, size, at: from, answer: None, takes_ranges: true, failures: 0, retries };
         stream::try_unfold(download, async |mut download| Ok(download.next().await?.map(|piece| (piece, download))))
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, ImageError> {
+        let (mut first_failure, mut delay) = (None, DELAY);
         loop {
             if self.at == self.size && self.answer.is_none() {
                 return Ok(None);
@@ -77,12 +93,15 @@ impl<'d> Download<'d> {
                 continue;
             }
             self.failures += 1;
-            if self.failures >= TRIES {
+            let outage = first_failure.get_or_insert_with(Instant::now).elapsed();
+            if self.failures >= TRIES && outage >= self.retries.outage {
                 return Err(error);
             }
             tracing::debug!(blob = %self.digest, at = self.at, size = self.size, %error, "resuming the download");
             if self.failures > 1 {
-                tokio::time::sleep(DELAY * (1 << (self.failures - 2))).await;
+                self.retries.parallel_downloads.cancel();
+                tokio::time::sleep(delay).await;
+                delay = MAX_DELAY.min(delay * 2);
             }
         }
     }

@@ -44,6 +44,7 @@ impl ImageStore {
         blocking(move || {
             let ids = |ids: HashSet<String>| ids.iter().filter_map(|id| id.parse().ok()).collect::<HashSet<Digest>>();
             let (in_use, surplus) = (ids(in_use), ids(surplus));
+            store.interrupted.remove_expired();
             for id in &in_use {
                 // Ignore errors: the image may just have been removed.
                 _ = File::open(store.blob_path(*id)).and_then(|blob| blob.set_modified(SystemTime::now()));

@@ -23,7 +23,7 @@ use crate::{
     partial_layer::PartialLayer,
     progress::UnpackProgress,
     reference::Name,
-    store::{Staging, Store, is_taken},
+    store::{Staging, Store, interrupted::UnpackedLayers, is_taken},
     tar_split::Recorder,
     unpack,
 };
@@ -68,6 +68,21 @@ impl Import {
         let budget = store.limits.unpacked_bytes;
         let (pinned, unpacked, images) = (Vec::new(), BTreeMap::new(), Vec::new());
         Ok(Self { store, staging, pinned, unpacked, images, origin, budget })
+    }
+
+    /// Keeps the unpacked layers for the next import of the image.
+    pub(super) fn suspend(mut self, image: Digest) -> Result<(), ImageError> {
+        let staging = std::mem::replace(&mut self.staging, self.store.staging()?);
+        self.store.interrupted.keep(image, UnpackedLayers { staging, layers: std::mem::take(&mut self.unpacked) });
+        Ok(())
+    }
+
+    /// Takes over the layers of a suspended import. Call this before adding any.
+    pub(super) fn resume(&mut self, image: Digest) {
+        if let Some(UnpackedLayers { staging, layers }) = self.store.interrupted.take(image) {
+            self.budget = self.budget.saturating_sub(layers.values().map(|(record, _)| record.size).sum());
+            (self.staging, self.unpacked) = (staging, layers);
+        }
     }
 
     pub(super) fn store(&self) -> &Arc<Store> {

@@ -1,5 +1,7 @@
 //! Resource limits for images. They are far above any real image, and exist to stop decompression bombs.
 
+use std::time::Duration;
+
 use roster_archive::{MAX_DEPTH, read::Bounds};
 
 /// Bytes all layers of one image may unpack to.
@@ -26,12 +28,15 @@ const EXTENSION_BYTES: u64 = 1 << 20;
 const DIRECTORY_PATH_BYTES: usize = 16 << 20;
 /// Nesting depth of image indexes.
 const INDEX_DEPTH: usize = 4;
+/// How long a download is retried without progress.
+const DOWNLOAD_OUTAGE: Duration = Duration::from_secs(70);
 
 #[derive(Clone, Debug)]
 pub(super) struct Limits {
     pub(super) unpacked_bytes: u64,
     pub(super) archive_bytes: u64,
     pub(super) download_bytes: u64,
+    pub(super) download_outage: Duration,
     pub(super) commit_bytes: u64,
     pub(super) layer_entries: u64,
     pub(super) archive_entries: u64,
@@ -58,6 +63,7 @@ impl Default for Limits {
             unpacked_bytes: UNPACKED_BYTES,
             archive_bytes: ARCHIVE_BYTES,
             download_bytes: DOWNLOAD_BYTES,
+            download_outage: DOWNLOAD_OUTAGE,
             commit_bytes: COMMIT_BYTES,
             layer_entries: LAYER_ENTRIES,
             archive_entries: ARCHIVE_ENTRIES,

@@ -43,6 +43,7 @@ impl ImageStore {
         let (store, ids) = (self.store.clone(), gone.iter().map(|image| image.id.clone()).collect::<HashSet<_>>());
         let freed = blocking(move || {
             let before = free(&store)?;
+            store.interrupted.clear();
             let writing = store.write_lock();
             store.freeing(|| {
                 if clears_cache {

@@ -3,6 +3,8 @@
 //! One writer at a time changes the index (`writing`); readers take the current snapshot without waiting for disk I/O.
 //! A layer that is about to be used is pinned, so that [`Store::sweep`] does not remove it.
 
+pub(crate) mod interrupted;
+
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
     fmt,
@@ -20,6 +22,7 @@ use nix::errno::Errno;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use roster_util::atomic;
 
+use self::interrupted::InterruptedPulls;
 use crate::{
     Image, Removed,
     cache::BuildCache,
@@ -53,6 +56,7 @@ pub(super) struct Store {
     pub(super) expected: Mutex<HashMap<String, Weak<PendingImage>>>,
     /// The build cache.
     pub(super) built: Mutex<BuildCache>,
+    pub(super) interrupted: InterruptedPulls,
     pub(super) shortages: Shortages,
     /// The images that garbage collection has seen in use since the agent started.
     pub(super) deployed: Mutex<HashSet<Digest>>,
@@ -92,6 +96,7 @@ impl Store {
             staged: AtomicU64::new(0),
             expected: Mutex::default(),
             built: Mutex::default(),
+            interrupted: InterruptedPulls::default(),
             shortages: Shortages::default(),
             deployed: Mutex::default(),
             users,

@@ -32,7 +32,7 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        Self::with_limits(Limits::default())
+        Self::with_limits(Limits { download_outage: std::time::Duration::ZERO, ..Limits::default() })
     }
 
     fn with_limits(limits: Limits) -> Self {

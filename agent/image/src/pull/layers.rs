@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Pull;
 use crate::{
-    blob::Download,
+    blob::{Download, Retries},
     downloads::{Claim, PartialBlob},
     error::{ErrorKind, ImageError},
     import::{Blob, Import, Pending},
@@ -39,6 +39,7 @@ struct Layers<'a> {
     meter: &'a Meter,
     stores_downloads: bool,
     prefetches: Semaphore,
+    retries: Retries,
 }
 
 /// Adds all layers to the image.
@@ -49,6 +50,7 @@ pub(super) async fn add_all(
     mut import: Import,
     mut image: Pending,
 ) -> Result<(Import, Pending), ImageError> {
+    import.resume(image.id());
     let present = blobs.iter().take_while(|_| import.reuse_layer(&mut image)).count();
     let missing = &blobs[present..];
     let total: u64 = missing.iter().map(|blob| blob.size).sum();
@@ -60,7 +62,8 @@ pub(super) async fn add_all(
     let layers = Layers {
         pull,
         meter,
-        stores_downloads: total * SPACE_FACTOR <= spare,
+        stores_downloads: total * SPACE_FACTOR <= spare && total <= pull.store.limits.download_bytes,
+        retries: Retries { outage: pull.store.limits.download_outage, parallel_downloads: CancellationToken::new() },
         prefetches: Semaphore::new(MAX_PREFETCHES),
     };
     let result = layers.run(missing, import, image).await;
@@ -81,14 +84,23 @@ impl<'a> Layers<'a> {
             let (turn, (sender, prefetched)) = (CancellationToken::new(), oneshot::channel());
             turns.push((blob, turn.clone(), prefetched));
             prefetches.push(async move {
-                _ = sender.send(self.prefetch(blob, turn).await);
+                let transfer =
+                    match self.retries.parallel_downloads.run_until_cancelled(self.prefetch(blob, turn)).await {
+                        Some(Ok(transfer)) => transfer,
+                        Some(Err(error)) => {
+                            tracing::debug!("cannot download a layer ahead of its turn: {}", error.describe());
+                            None
+                        }
+                        None => None,
+                    };
+                _ = sender.send(transfer);
                 Ok::<_, ImageError>(())
             });
         }
         let unpack = async {
             for (blob, turn, prefetched) in turns {
                 turn.cancel();
-                let transfer = prefetched.await.unwrap_or(Ok(None))?;
+                let transfer = prefetched.await.unwrap_or(None);
                 (import, image) = self.unpack(import, image, blob, transfer).await?;
             }
             Ok((import, image))
@@ -107,20 +119,21 @@ impl<'a> Layers<'a> {
         let Transfer { mut arrived, mut rest } = self.open(claim, blob).await?;
         while let Some(piece) = turn.run_until_cancelled(rest.try_next()).await {
             let Some(piece) = piece? else { return Ok(None) };
-            arrived = match blocking(move || arrived.append(&piece).map(|()| arrived)).await {
-                Ok(arrived) => arrived,
-                Err(error) => {
-                    tracing::debug!("cannot download a layer ahead of its turn: {}", error.describe());
-                    return Ok(None);
-                }
-            };
+            arrived = blocking(move || arrived.append(&piece).map(|()| arrived)).await?;
         }
         Ok(Some(Transfer { arrived, rest }))
     }
 
     async fn open(&self, claim: Claim, blob: Blob) -> Result<Transfer<'a>, ImageError> {
         let (arrived, meter) = (blocking(move || claim.open(blob.size)).await?, self.meter);
-        let rest = Download::stream(self.pull.registries, self.pull.name, blob.digest, blob.size, arrived.bytes);
+        let rest = Download::stream(
+            self.pull.registries,
+            self.pull.name,
+            blob.digest,
+            blob.size,
+            arrived.bytes,
+            self.retries.clone(),
+        );
         Ok(Transfer { arrived, rest: rest.inspect_ok(move |piece| meter.count(piece.len())).boxed() })
     }
 
@@ -157,6 +170,11 @@ impl<'a> Layers<'a> {
                 // The resumed part may be corrupt, for example after a host crash.
                 Err(error) if is_resumed && error.kind() == ErrorKind::Invalid => {
                     tracing::info!("downloading the layer again from the start: {}", error.describe());
+                }
+                Err(error @ ImageError::NoSpace { .. }) => return Err(error),
+                Err(error) if error.is_transient() && !self.stores_downloads => {
+                    blocking(move || import.suspend(image.id())).await?;
+                    return Err(error);
                 }
                 Err(error) => return Err(error),
             }

@@ -358,3 +358,46 @@ serde_json::json!({"mediaType": "x/y", "digest": Digest::of(architecture.as_byte
         );
     }
 }
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn finished_layers_are_kept_if_downloads_cannot_be_stored() {
+    let fixture =
+        Fixture::with_limits(Limits { download_bytes: 0, download_outage: Duration::ZERO, ..Limits::default() });
+    let (source, mut broken, mut working) = (large(100_000), Script::default(), Script::default());
+    broken.image(&source);
+    broken.answers.get_mut(&format!("/v2/web/blobs/{}", blob_of(&source, 1))).unwrap().2.truncate(50_000);
+    assert!(fixture.store.ensure(&broken.serve().await.0).await.unwrap_err().is_transient());
+    assert!(downloads(&fixture).iter().all(|(_, bytes)| *bytes == 0));
+
+    working.image(&source);
+    let (reference, script) = working.serve().await;
+    let image = fixture.store.ensure(&reference).await.unwrap();
+    assert_eq!([0, 1].map(|layer| script.asked(&blob_of(&source, layer).to_string()).len()), [0, 1]);
+    assert_eq!(fs::read(image.layers[0].join("one")).unwrap(), source.layers[0][512..][..100_000]);
+    assert_eq!(fs::read_dir(fixture.root().join("staging")).unwrap().count(), 0);
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_pull_outlasts_an_outage() {
+    let (fixture, source, mut script) = (Fixture::with_limits(Limits::default()), large(1_000), Script::default());
+    script.image(&source);
+    let blob: &str = blob_of(&source, 0).to_string().leak();
+    script.first.lock().unwrap().extend(vec![(blob, StatusCode::BAD_GATEWAY, Vec::new()); 6]);
+    let (reference, script) = script.serve().await;
+    assert_eq!(fixture.store.ensure(&reference).await.unwrap().id, source.id());
+    assert_eq!(script.asked(blob).len(), 7);
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_refused_prefetch_is_repeated_in_the_turn_of_its_layer() {
+    let (fixture, source) = (Fixture::new(), large(300_000));
+    // The first layer needs a hundred requests, so the second one is refused before its turn.
+    let mut script = Script { cut: Some(3_000), ..Script::default() };
+    script.image(&source);
+    let blob: &str = blob_of(&source, 1).to_string().leak();
+    script.first.lock().unwrap().push_back((blob, StatusCode::FORBIDDEN, Vec::new()));
+    assert_eq!(fixture.store.ensure(&script.serve().await.0).await.unwrap().id, source.id());
+}
