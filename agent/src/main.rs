@@ -299,6 +299,7 @@ impl Host {
                 bridge: flags.bridge.clone(),
                 subnet: flags.subnet,
                 run_dir: flags.run_dir.clone(),
+                saved_key: Some(flags.data_dir.join("ledger").join(roster_agent_network::KEY_FILE)),
                 table: flags.nft_table.clone(),
                 dns: flags.dns.clone(),
                 advertise: flags.advertise,

@@ -138,6 +138,11 @@ fn is_bridge_of_others(name: &str) -> bool {
         || name.strip_prefix("br-").is_some_and(of_network)
 }
 
+/// Hypervisors give each clone a new one, whereas `/etc/machine-id` is copied with the disk. `None` without DMI.
+pub fn firmware_uuid() -> Option<String> {
+    std::fs::read_to_string("/sys/class/dmi/id/product_uuid").ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

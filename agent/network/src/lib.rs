@@ -108,6 +108,8 @@ pub struct NetworkConfig {
     pub subnet: Subnet,
     /// Namespaces are mounted in `run_dir/netns`.
     pub run_dir: PathBuf,
+    /// The file that keeps the WireGuard key across reboots.
+    pub saved_key: Option<PathBuf>,
     /// The nftables table, of family `ip`, that belongs to this network alone.
     pub table: String,
     /// DNS servers for containers. Empty: use the host's.

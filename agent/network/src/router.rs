@@ -163,7 +163,7 @@ struct OpenRouter {
 
 impl Router {
     pub(crate) fn new(config: NetworkConfig, netlink: Netlink, bridge: Arc<Bridge>, firewall: Arc<Firewall>) -> Self {
-        let keyring = Keyring::open(&config.run_dir);
+        let keyring = Keyring::open(&config.run_dir, config.saved_key.as_deref());
         Self {
             config,
             netlink,

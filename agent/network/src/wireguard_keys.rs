@@ -1,14 +1,20 @@
 //! This host's WireGuard key for encryption between hosts. The private key never leaves the host.
 //!
-//! Traffic is encrypted with session keys, which WireGuard rotates every two minutes. The host key is generated at boot
-//! and rotated in two steps: the next key is announced, and used only once the controller confirms that it has
+//! Traffic is encrypted with session keys, which WireGuard rotates every two minutes. The host key is
+//! rotated in two steps: the next key is announced, and used only once the controller confirms that it has
 //! distributed it. So a rotation that reaches no controller changes nothing.
+//!
+//! A host boots with its last key, so it needs no leader to reach the others. It also begins a rotation, because its
+//! clock may have gone back, and peers ignore a key's handshakes until their timestamps exceed the last one.
+
+mod saved;
 
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Read},
     os::unix::fs::{FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -16,10 +22,12 @@ use aws_lc_rs::agreement::{PrivateKey, X25519};
 use nix::sched::{CloneFlags, unshare};
 use parking_lot::Mutex;
 use roster_model::remote::TunnelKey;
+use roster_util::task::blocking;
 use rtnetlink::LinkWireguard;
 use tokio::{sync::watch, time::Instant};
 use tracing::{info, warn};
 
+use self::saved::SavedKey;
 use super::{NetworkError, RemoteHosts};
 use crate::ipv6_addresses;
 
@@ -65,20 +73,26 @@ pub(super) struct Keys {
 
 impl Keys {
     /// `None` if the kernel lacks WireGuard or IPv6.
-    pub(super) fn of_host(run_dir: &Path) -> io::Result<Option<Self>> {
+    pub(super) fn of_host(run_dir: &Path, saved: Option<Key>) -> io::Result<Option<Self>> {
         if !ipv6_addresses::has_ipv6() || !is_possible()? {
             return Ok(None);
         }
-        Self::open(run_dir).map(Some)
+        Self::open(run_dir, saved).map(Some)
     }
 
-    /// Loads the keys, generating one if there is none yet.
-    fn open(run_dir: &Path) -> io::Result<Self> {
+    /// Loads the keys, generating one if there is none yet. `saved` is the key from before the boot.
+    fn open(run_dir: &Path, saved: Option<Key>) -> io::Result<Self> {
         fs::create_dir_all(run_dir)?;
         let mut options = OpenOptions::new();
         let mut file = options.read(true).write(true).create(true).mode(0o600).open(run_dir.join(FILE))?;
         let mut kept = Vec::new();
         file.read_to_end(&mut kept)?;
+        if kept.is_empty()
+            && let Some(saved) = saved
+        {
+            kept = [saved.private, rand::random()].concat();
+            file.write_all_at(&kept, 0)?;
+        }
         let mut kept = kept.as_chunks().0.iter().copied().map(Key::from);
         let current = kept.next().map_or_else(|| make(&file, 0), Ok)?;
         // The file has the same key twice if an agent died during `advance`.
@@ -131,6 +145,7 @@ fn make(file: &File, number: u64) -> io::Result<Key> {
 #[derive(Debug)]
 pub struct Keyring {
     path: PathBuf,
+    saved: Option<Arc<SavedKey>>,
     /// `None`: this host cannot encrypt traffic to other hosts.
     keys: Mutex<Option<Keys>>,
     announced: watch::Sender<Option<TunnelKey>>,
@@ -139,12 +154,17 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    pub(super) fn open(run_dir: &Path) -> Self {
-        let keys = Keys::of_host(run_dir).unwrap_or_else(|error| {
+    pub(super) fn open(run_dir: &Path, saved_key: Option<&Path>) -> Self {
+        let saved = saved_key.map(SavedKey::new);
+        let keys = Keys::of_host(run_dir, saved.as_ref().and_then(SavedKey::load)).unwrap_or_else(|error| {
             warn!("cannot detect whether this host supports encryption between hosts: {error}; assuming it does not");
             None
         });
+        if let (Some(saved), Some(keys)) = (&saved, &keys) {
+            saved.store(&keys.current);
+        }
         Self {
+            saved: saved.map(Arc::new),
             path: run_dir.join(FILE),
             announced: watch::Sender::new(keys.as_ref().map(Keys::announced)),
             session: watch::Sender::default(),
@@ -188,6 +208,9 @@ impl Keyring {
         tokio::time::sleep(HEAD_START).await;
         let advanced = self.keys.lock().as_mut().map_or(Ok(()), Keys::advance);
         advanced.map_err(NetworkError::file("renew", &self.path))?;
+        if let (Some(saved), Some(key)) = (self.saved.clone(), self.key()) {
+            blocking(move || saved.store(&key)).await;
+        }
         info!("rotated this host's WireGuard key");
         Ok(true)
     }
@@ -223,7 +246,7 @@ mod tests {
     #[test]
     fn an_old_key_is_rotated_once_all_hosts_can_receive_the_next() {
         let dir = tempfile::tempdir().unwrap();
-        let open = || Keys::open(dir.path()).unwrap();
+        let open = || Keys::open(dir.path(), None).unwrap();
         let mut keys = open();
         let first = keys.announced();
         keys.prepare(&reported(Some(first), false)).unwrap();
@@ -256,5 +279,19 @@ mod tests {
         let bytes = |text| <[u8; 32]>::try_from(hex::decode(text).unwrap()).unwrap();
         let key = Key::from(bytes("77076d0a7318a57d3c16c17251b26645df4c2f87ebc0992ab177fba51db92c2a"));
         assert_eq!(key.public.0, bytes("8520f0098930a754748b7ddcb43ef75a0dbf3a0d26381af4eba4a98eaa9b4e6a"));
+    }
+
+    #[test]
+    fn a_host_boots_with_its_last_key_until_a_leader_has_distributed_the_next() {
+        let (dir, last) = (tempfile::tempdir().unwrap(), Key::from([7; 32]));
+        let open = || Keys::open(dir.path(), Some(last.clone())).unwrap();
+        let mut keys = open();
+        let next = keys.announced();
+        assert_ne!(next, last.public);
+        assert_eq!([keys.current.public, open().announced()], [last.public, next]);
+        assert!(!keys.is_next_known(&reported(Some(last.public), false)));
+        assert!(keys.is_next_known(&reported(Some(next), false)));
+        keys.advance().unwrap();
+        assert_eq!([open().current.public, open().announced()], [next; 2]);
     }
 }

@@ -8,11 +8,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use roster_agent_network::host::firmware_uuid;
 use roster_model::id::NodeId;
 use roster_util::atomic::{self, Durability};
-
-/// Hypervisors give each clone a new one, whereas `/etc/machine-id` is copied with the disk.
-const FIRMWARE_UUID: &str = "/sys/class/dmi/id/product_uuid";
 
 #[derive(Debug)]
 pub struct Machine {
@@ -23,7 +21,7 @@ pub struct Machine {
 
 impl Machine {
     pub fn new(data_dir: &Path) -> Self {
-        Self { uuid: fs::read_to_string(FIRMWARE_UUID).ok(), data_dir: data_dir.to_owned() }
+        Self { uuid: firmware_uuid(), data_dir: data_dir.to_owned() }
     }
 
     /// Records this machine, unless the node's volumes come from another one. In that case, returns a warning.

@@ -216,6 +216,7 @@ fn a_build_step_has_the_default_profile() {
         let images = ImageStore::open(&host.dir.path().join("images")).expect("opened");
         images.load(&*image_archive(host.layer())).await.expect("loaded");
         let network = Network::open(NetworkConfig {
+            saved_key: None,
             bridge: "roster0".to_owned(),
             subnet: "10.200.0.0/24".parse().expect("a subnet"),
             run_dir: host.config.run_dir.clone(),

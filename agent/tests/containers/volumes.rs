@@ -60,6 +60,7 @@ impl Host {
     async fn runtime(&self) -> LinuxRuntime {
         let config = self.config.clone();
         let network = roster_agent_network::Network::open(NetworkConfig {
+            saved_key: None,
             bridge: "roster-unused".to_owned(),
             subnet: "198.18.255.0/24".parse().expect("a subnet"),
             run_dir: config.run_dir.clone(),

@@ -135,3 +135,23 @@ fn three_machines_are_a_cluster_and_outlive_a_power_cut() {
         assert!(!cluster.done(cluster.host("h3").is_on()));
     });
 }
+
+#[test]
+fn with_encryption_a_host_that_boots_without_a_leader_reaches_the_others() {
+    with_machines(|cluster| {
+        cluster.apply(&WEB.replace("replicas: 3", "replicas: 3, placement: {constraints: [node.hostname != h2]}"));
+        assert!(cluster.ok(&["cluster", "status"]).contains("  encrypted between hosts"));
+        every_replica_answers_through_every_host(cluster);
+        cluster.signal("h1", Daemon::Controller, nix::sys::signal::Signal::SIGKILL);
+        cluster.stop("h2");
+        cluster.start("h2");
+        every_replica_answers_through_every_host(cluster);
+
+        cluster.start_daemon("h1", Daemon::Controller);
+        wait::until("the key to be rotated", || {
+            let log = cluster.host("h2").log(Daemon::Agent);
+            if log.contains("rotated this host's WireGuard key") { Ok(()) } else { Err(log) }
+        });
+        every_replica_answers_through_every_host(cluster);
+    });
+}

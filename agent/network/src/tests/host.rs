@@ -63,6 +63,7 @@ pub(crate) fn on_a_host<F: Future<Output = ()>>(test: impl FnOnce(PathBuf) -> F 
 
 pub(super) fn config(run_dir: &Path) -> NetworkConfig {
     NetworkConfig {
+        saved_key: None,
         bridge: "roster0".into(),
         subnet: "10.42.0.0/24".parse().unwrap(),
         run_dir: run_dir.join("run"),
