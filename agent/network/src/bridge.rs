@@ -12,6 +12,7 @@ use std::{
 };
 
 use roster_model::id::TaskId;
+use rtnetlink::{RouteMessageBuilder, packet_route::route::RouteScope};
 use tokio::sync::Mutex;
 
 use super::{
@@ -149,6 +150,9 @@ impl Bridge {
             missing.push(format!("{bridge} had no address {address}/{prefix}"));
         }
         self.netlink.set_up(index).await.map_err(NetworkError::netlink(format!("set the bridge {bridge} up")))?;
+        if self.restore_route(index).await? {
+            missing.push(format!("there was no route to {subnet} on {bridge}"));
+        }
         for setting in self.settings() {
             if enable(&setting)? {
                 missing.push(format!("{} was 0", setting_name(&setting)));
@@ -157,6 +161,25 @@ impl Bridge {
         let directory = self.config.netns_directory();
         fs::create_dir_all(&directory).map_err(NetworkError::file("create the directory", directory))?;
         Ok(Prepared { index, missing })
+    }
+
+    /// Returns whether the route was missing. The kernel adds it only with the address, or when the bridge comes up.
+    async fn restore_route(&self, index: u32) -> Result<bool, NetworkError> {
+        let subnet = self.config.subnet;
+        let routes = self.netlink.routes().await.map_err(NetworkError::netlink("list the host's routes"))?;
+        if routes
+            .iter()
+            .any(|route| (route.interface, route.address, route.prefix) == (index, subnet.network(), subnet.prefix()))
+        {
+            return Ok(false);
+        }
+        let route = RouteMessageBuilder::<std::net::Ipv4Addr>::new()
+            .destination_prefix(subnet.network(), subnet.prefix())
+            .output_interface(index)
+            .pref_source(subnet.gateway())
+            .scope(RouteScope::Link);
+        self.netlink.set_route(route).await.map_err(NetworkError::netlink("restore the bridge's route"))?;
+        Ok(true)
     }
 
     /// The two sysctls that must be on for containers to be reachable.

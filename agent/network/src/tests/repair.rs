@@ -32,6 +32,7 @@ fn whatever_is_missing_is_put_back_and_named() {
             ("nft flush table ip roster", changed),
             ("ip address del 10.42.0.1/24 dev roster0", "roster0 had no address 10.42.0.1/24"),
             ("ip link set roster0 down", "roster0 was down"),
+            ("ip route flush dev roster0", "there was no route to 10.42.0.0/24 on roster0"),
             ("ip link delete roster0", "there was no bridge roster0"),
             ("sysctl -qw net.ipv4.ip_forward=0", "net.ipv4.ip_forward was 0"),
             ("sysctl -qw net.ipv4.conf.roster0.route_localnet=0", "net.ipv4.conf.roster0.route_localnet was 0"),
