@@ -68,7 +68,7 @@ fn shorten_times<'a>(text: &'a str, now: &Zoned) -> Cow<'a, str> {
 pub fn only_colours(line: &[u8]) -> Cow<'_, [u8]> {
     static ESCAPE: LazyLock<regex::bytes::Regex> = LazyLock::new(|| {
         regex::bytes::Regex::new(
-            r"(?-u)(\x1b\[[0-9;:]*[mK])|\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*\x07?|\x1b[^\x1b]?",
+            r"(?-u)(\x1b\[[0-9;:]*[mK])|\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*\x07?|\x1b[ -/]*[^\x1b]?",
         )
         .expect("the pattern is valid")
     });
@@ -88,6 +88,7 @@ mod tests {
 
     #[test]
     fn a_log_line_keeps_only_its_colours() {
+        assert_eq!(*only_colours(b"a\x1b(B\x1b[mb"), *b"a\x1b[mb");
         assert_eq!(*only_colours(b"\x1b[2J\x1b]0;title\x07\x1bc\x1b[31mred\x1b[0m \xff"), *b"\x1b[31mred\x1b[0m \xff");
     }
 }
