@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
     path::Path,
+    sync::LazyLock,
 };
 
 use nix::sys::utsname::{UtsName, uname};
@@ -115,6 +116,24 @@ fn cgroup_mode(root: &Path) -> &'static str {
     }
 }
 
+/// A warning if the kernel has no memory cgroups, as on Raspberry Pi OS. That changes only with a reboot.
+pub(crate) fn memory_cgroup_warning() -> Option<String> {
+    static IS_AVAILABLE: LazyLock<bool> = LazyLock::new(|| has_memory_cgroups(Path::new(CGROUP)));
+    if *IS_AVAILABLE {
+        return None;
+    }
+    let text = "the memory cgroup controller is off, so containers' memory is neither measured nor limited: add \
+                cgroup_enable=memory to the kernel's command line, or remove cgroup_disable=memory, and reboot";
+    Some(text.to_owned())
+}
+
+fn has_memory_cgroups(root: &Path) -> bool {
+    match fs::read_to_string(root.join("cgroup.controllers")) {
+        Ok(controllers) => controllers.split_whitespace().any(|name| name == "memory"),
+        Err(_) => root.join("memory/memory.stat").exists(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -157,5 +176,20 @@ mod tests {
         let description = describe(BTreeMap::new(), BTreeSet::new(), "roster0").unwrap();
         assert!(description.capacity.nano_cpus >= 1_000_000_000, "{description:?}");
         assert!(description.capacity.memory > 0 && !description.kernel.is_empty(), "{description:?}");
+    }
+
+    #[test]
+    fn a_missing_memory_controller_is_detected() {
+        let root = tempfile::tempdir().unwrap();
+        assert!(!has_memory_cgroups(root.path()));
+        fs::create_dir(root.path().join("memory")).unwrap();
+        for (file, text, expected) in [
+            ("memory/memory.stat", "", true),
+            ("cgroup.controllers", "cpu pids\n", false),
+            ("cgroup.controllers", "cpu memory\n", true),
+        ] {
+            fs::write(root.path().join(file), text).unwrap();
+            assert_eq!(has_memory_cgroups(root.path()), expected, "{file}: {text}");
+        }
     }
 }

@@ -352,6 +352,7 @@ impl<S: Handlers> Sessions<S> {
         let mut warnings = [self.warnings.borrow().as_slice(), &found.problems].concat();
         warnings.extend(self.address_warning());
         warnings.extend(self.duplicates.warnings(Instant::now()));
+        warnings.extend(crate::capacity::memory_cgroup_warning());
         warnings.extend(self.machine.check(&self.node));
         let disk_pressure = self.disk_pressure.lock().check();
         warnings
