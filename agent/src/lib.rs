@@ -34,7 +34,11 @@ pub mod status;
 pub mod telemetry;
 mod usage_history;
 
-use std::{path::Path, sync::Arc, time::Instant};
+use std::{
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use parking_lot::Mutex;
 use roster_agent_containers::Runtime;
@@ -169,6 +173,16 @@ pub async fn run<R: Runtime, S: Handlers>(
 /// The pause after each write, as a multiple of the write's duration. In a large cluster the state changes constantly
 /// and is slow to write.
 const WRITE_PAUSE_FACTOR: u32 = 10;
+/// Up to this many replicas on other hosts, the file is so small that each change is written at once.
+const FEW_REPLICAS: usize = 50;
+const WRITE_DELAY_PER_REPLICA: Duration = Duration::from_millis(20);
+const MAX_WRITE_DELAY: Duration = Duration::from_secs(10);
+
+/// How long changes are collected for one write. It grows with the file, so that the bytes per second do not.
+fn write_delay(replicas: usize) -> Duration {
+    let excess = u32::try_from(replicas.saturating_sub(FEW_REPLICAS)).unwrap_or(u32::MAX);
+    MAX_WRITE_DELAY.min(WRITE_DELAY_PER_REPLICA * excess)
+}
 
 /// Persists the state of other hosts whenever it changes, so that the next agent routes to current containers, not
 /// stale ones.
@@ -182,6 +196,10 @@ async fn write_changes(
             biased;
             Ok(()) = remote.changed() => {}
             () = shutdown.cancelled() => return,
+        }
+        let delay = write_delay(remote.borrow().replicas.len());
+        if !delay.is_zero() {
+            shutdown.run_until_cancelled(tokio::time::sleep(delay)).await;
         }
         let (file, latest) = (file.clone(), remote.borrow_and_update().clone());
         let write = move || {

@@ -168,3 +168,8 @@ fn set(generation: u64, tasks: impl IntoIterator<Item = Assignment>) -> Assignme
     let tasks = tasks.into_iter().map(|assignment| (assignment.task.clone(), assignment)).collect();
     AssignmentSet { generation: Version(generation), tasks, ..AssignmentSet::default() }
 }
+
+#[test]
+fn only_large_clusters_delay_writes_of_the_remote_state() {
+    assert_eq!([0, 50, 500, 50_000].map(|replicas| crate::write_delay(replicas).as_millis()), [0, 0, 9_000, 10_000]);
+}

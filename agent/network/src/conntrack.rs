@@ -112,6 +112,8 @@ impl Flow {
 const NFNL_SUBSYS_CTNETLINK: u16 = 1;
 const GET: Kind = Kind { subsystem: NFNL_SUBSYS_CTNETLINK, message: 1 };
 const DELETE: Kind = Kind { subsystem: NFNL_SUBSYS_CTNETLINK, message: 2 };
+const GET_STATS: Kind = Kind { subsystem: NFNL_SUBSYS_CTNETLINK, message: 5 };
+const CTA_STATS_GLOBAL_ENTRIES: u16 = 1;
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
 const CTA_STATUS: u16 = 3;
@@ -210,6 +212,10 @@ pub(super) fn scan(
     which: impl Fn(&Flow) -> bool,
 ) -> io::Result<Vec<Entry>> {
     let mut entries = Vec::new();
+    // A dump walks the hash table that all namespaces share, even if this one has no entry.
+    if attribute(&socket.ask(GET_STATS, 0, IPV4, &[])?, CTA_STATS_GLOBAL_ENTRIES) == Some(&[0; 4]) {
+        return Ok(entries);
+    }
     for family in [IPV4].into_iter().chain(with_ipv6.then_some(IPV6)) {
         socket.dump(GET, family, &filter.attributes(), |entry| {
             if filter.matches(entry)
