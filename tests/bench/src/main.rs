@@ -4,7 +4,7 @@ use std::{path::Path, process::ExitCode};
 
 use clap::Parser;
 use roster_bench::{
-    accuracy, churn, clusters, crash_loop, docker_cli, environment, etcd, generators, images, logs,
+    accuracy, churn, cluster_size, clusters, crash_loop, docker_cli, environment, etcd, generators, images, logs,
     orchestrators::{self, System, Workload},
     outage, page, ports, probes, recovery,
     report::{Aim, Row, print},
@@ -137,7 +137,11 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
         eprintln!("bench: {name}");
         let rows = match name {
             "network" => on_one_host(network, rounds(ONE_ROUNDS))?,
-            "scale" => on_one_host(scale, rounds(ROUNDS))?,
+            "scale" => {
+                let mut rows = on_one_host(scale, rounds(ROUNDS))?;
+                rows.extend(with_previous(arguments, cluster_size::measure, rounds(cluster_size::SIZES.len()))?);
+                rows
+            }
             "update" => on_one_host(update, rounds(ROUNDS))?,
             "mistakes" | "redeploy" => orchestrators::measure(name, peers, workload, &mut failures)?,
             "health" => on_one_host(health, rounds(ROUNDS))?,
