@@ -9,6 +9,7 @@ mod docker_containers;
 mod docker_fields;
 mod docker_images;
 mod docker_swarm;
+mod endurance;
 mod exhaustion;
 mod exit_reasons;
 mod experiment_runs;
