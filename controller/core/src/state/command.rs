@@ -616,7 +616,7 @@ pub enum Change {
         count: u32,
         reason: LeftOut,
     },
-    /// Removes a finished one-off that is marked for automatic removal.
+    /// Removes a finished one-off that is marked for automatic removal, or has expired.
     Retire {
         service: ServiceId,
     },
