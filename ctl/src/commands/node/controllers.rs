@@ -32,7 +32,8 @@ pub(super) async fn warn_if_one_remains(transport: &Transport, removed: &Node) {
 
 fn runs_on(controller: &wire::Controller, node: &Node) -> bool {
     let host = controller.address.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
-    controller.name == node.id.as_str() || node.description.addresses.iter().any(|address| address.to_string() == host)
+    controller.name == node.id.as_str()
+        || host.parse().is_ok_and(|address| node.description.addresses.contains(&address))
 }
 
 /// Empty in standalone mode. A failure is only a warning, because the command itself has succeeded.
