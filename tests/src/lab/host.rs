@@ -302,6 +302,9 @@ impl Host {
             for process in &found {
                 send(process.pid, Signal::SIGKILL)?;
             }
+            for process in &found {
+                processes::thaw(process.pid, &self.cgroup_parent);
+            }
             Ok(found.is_empty())
         };
         for wanted in [&first as &dyn Fn(&Process) -> bool, &|_| true] {

@@ -37,6 +37,17 @@ pub(super) fn of_this_machine() -> Vec<Seen> {
     pids.filter_map(seen).collect()
 }
 
+/// With cgroup v1, a frozen process does not act on SIGKILL until its cgroup is thawed.
+pub(super) fn thaw(pid: u32, parent: &str) {
+    // The process and its cgroup may be gone already.
+    let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
+    if let Some((_, group)) = groups.lines().find_map(|line| line.split_once(":freezer:"))
+        && group.contains(&format!("/{parent}/"))
+    {
+        _ = fs::write(format!("/sys/fs/cgroup/freezer{group}/freezer.state"), "THAWED");
+    }
+}
+
 /// Lines are `/proc/PID/FILE:TEXT`.
 pub(super) fn printed(text: &str) -> Vec<Seen> {
     let mut stats = BTreeMap::new();
