@@ -230,6 +230,9 @@ fn a_replica_never_starts_without_its_volume_and_abandoned_data_stays_away() {
     until_says(&test_cluster, &["ps"], "waits for the data of volume shop_data");
     assert!(!volumes.join("shop_data").exists());
     test_cluster.ok(&["volume", "import", "shop_data", &archive]);
+    until_says(&test_cluster, &["ps"], "waits for the data of volume _shop_db.1_");
+    let anonymous = test_cluster.ok(&["volume", "ls", "-q", "-f", "name=_shop_db.1_"]);
+    test_cluster.ok(&["volume", "rm", "--force", anonymous.trim()]);
     until_starts(&test_cluster, 2);
 
     // The volume is force-removed while the host is down.
