@@ -239,7 +239,12 @@ impl Edit<'_> {
         (node, epoch): (&NodeId, Version),
         role: CopyRole,
     ) -> VolumeCopy {
-        let copy = VolumeCopy::new(name.clone(), of.clone(), node.clone(), epoch, self.at);
+        // Data on a lost node is as old as the node's failure.
+        let since = match self.state.nodes.get(node) {
+            Some(lost) if moved.reason == CopyReason::Abandoned && !self.state.node_is_ready(node) => lost.since,
+            _ => self.at,
+        };
+        let copy = VolumeCopy::new(name.clone(), of.clone(), node.clone(), epoch, since);
         VolumeCopy { role, moved_by: moved.id, keep: moved.options.keep_old, reason: moved.reason, ..copy }
     }
 
