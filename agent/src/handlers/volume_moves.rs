@@ -57,9 +57,9 @@ async fn prepare_receiver(
         let missing = |why| Failure::Precondition(format!("cannot get image {image}: {why}"));
         host.images.ensure(image).await.map_err(|error| missing(error.describe()))?;
     }
-    let epoch = Version(order.epoch);
+    let (epoch, is_snapshot) = (Version(order.epoch), order.is_snapshot);
     Ok(move |outgoing: Outgoing, incoming: Incoming| {
-        moves.receive(&copies, epoch, reserve, Box::new(outgoing), Box::new(incoming))
+        moves.receive(&copies, epoch, reserve, is_snapshot, Box::new(outgoing), Box::new(incoming))
     })
 }
 

@@ -31,6 +31,7 @@ mod channel;
 mod error;
 mod fingerprint;
 mod hash;
+mod inventory;
 mod message;
 mod node;
 mod receiver;
@@ -47,6 +48,7 @@ pub use self::{
     channel::{Incoming, MAX_MESSAGE, Outgoing},
     error::SyncError,
     fingerprint::fingerprint,
+    inventory::inventory,
     receiver::receive,
     sender::{
         Sender,

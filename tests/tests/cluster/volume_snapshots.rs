@@ -231,3 +231,20 @@ fn a_reverted_vm_does_not_replace_a_newer_snapshot() {
     until_copied(&cluster, "scheduled snapshot, kept", "wednesday");
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_damaged_snapshot_does_not_replace_the_data() {
+    let cluster = TestCluster::up(2, 1);
+    apply_on_h2(&cluster, &spec(""));
+    write(&cluster, "saved");
+    let (incomplete, truncated) = (snapshot(&cluster), snapshot(&cluster));
+    fs::remove_file(files(&cluster, &incomplete).join("rows")).unwrap();
+    fs::write(files(&cluster, &truncated).join("rows"), "sav").unwrap();
+    write(&cluster, "present");
+    for damaged in [incomplete, truncated] {
+        assert_refused(&cluster, &["volume", "revert", "--yes", &damaged], "it is damaged");
+        assert_has(&cluster, "present");
+    }
+    cluster.down();
+}

@@ -42,6 +42,7 @@ impl VolumeMoves {
                 format!("{} is a symlink or a mount point; move that disk, or export the volume", data.display());
             return Err(VolumeError::Impossible { what: format!("copying volume {name}"), reason });
         }
+        self.check_inventory(name)?;
         Ok(data)
     }
 
@@ -83,6 +84,7 @@ impl VolumeMoves {
         copies: &[VolumeName],
         epoch: Version,
         reserve: u64,
+        is_snapshot: bool,
         outgoing: Box<dyn Outgoing>,
         incoming: Box<dyn Incoming>,
     ) -> Result<(), SyncError> {
@@ -93,7 +95,15 @@ impl VolumeMoves {
             let created = private_dir(&self.0.home(name)).and_then(|()| fs::create_dir_all(self.data(name)));
             created.map_err(|error| SyncError::Io { action: "create", path: self.data(name), error })?;
         }
-        let mark = || copies.iter().try_for_each(|name| Mark::write(epoch, &self.0.home(name)));
+        let mark = || {
+            for name in copies {
+                if is_snapshot {
+                    self.record_inventory(name)?;
+                }
+                Mark::write(epoch, &self.0.home(name))?;
+            }
+            Ok(())
+        };
         roster_sync::receive(copies.iter().map(|name| self.data(name)).collect(), outgoing, incoming, reserve, mark)
     }
 
@@ -130,7 +140,7 @@ impl VolumeMoves {
         Ok(true)
     }
 
-    fn data(&self, name: &VolumeName) -> PathBuf {
+    pub(super) fn data(&self, name: &VolumeName) -> PathBuf {
         self.0.home(name).join("data")
     }
 }

@@ -1,6 +1,7 @@
 //! The directories of a snapshot. It is stored like the copy of a move, and has a mark only while it is complete.
 //!
 //! A volume's file `snapshot` has the epoch of its last snapshot. If a later one exists, the disk has been reverted.
+//! A snapshot's file `inventory` has its number of entries and bytes, as a JSON array.
 
 use std::{fs, io, thread, time::Duration};
 
@@ -10,6 +11,7 @@ use roster_util::atomic::{self, Durability};
 use super::{VolumeError, VolumeMoves, Volumes, failed, mark::Mark, mounts_of};
 
 const LAST_SNAPSHOT: &str = "snapshot";
+const INVENTORY: &str = "inventory";
 /// How often, and at what interval, a volume is checked for a container that is just starting with it.
 const START_CHECKS: u32 = 250;
 const START_INTERVAL: Duration = Duration::from_millis(20);
@@ -30,6 +32,32 @@ impl VolumeMoves {
         let path = self.0.home(name).join(LAST_SNAPSHOT);
         let written = atomic::write(&path, epoch.0.to_string().as_bytes(), 0o666, Durability::PowerCut);
         written.map_err(failed(format!("write {}", path.display())))
+    }
+
+    pub(super) fn record_inventory(&self, name: &VolumeName) -> io::Result<()> {
+        let inventory = roster_sync::inventory(&self.data(name)).map_err(io::Error::other)?;
+        atomic::write(&self.0.home(name).join(INVENTORY), &serde_json::to_vec(&inventory)?, 0o666, Durability::PowerCut)
+    }
+
+    /// Fails for a snapshot that has lost files or bytes, or gained any.
+    pub(super) fn check_inventory(&self, name: &VolumeName) -> Result<(), VolumeError> {
+        let path = self.0.home(name).join(INVENTORY);
+        if !path.exists() {
+            return Ok(());
+        }
+        let read = || -> io::Result<[(u64, u64); 2]> {
+            let found = roster_sync::inventory(&self.data(name)).map_err(io::Error::other)?;
+            Ok([serde_json::from_slice(&fs::read(&path)?)?, found])
+        };
+        let [recorded, found] = read().map_err(failed(format!("check {}", path.display())))?;
+        if recorded == found {
+            return Ok(());
+        }
+        let [recorded, found] = [recorded, found].map(|(entries, bytes)| format!("{entries} files with {bytes} bytes"));
+        let reason = format!(
+            "it is damaged: it had {recorded}, and has {found}; use another snapshot, or export what is left of this one"
+        );
+        Err(VolumeError::Impossible { what: format!("copying {name}"), reason })
     }
 
     /// Gives the directory of an expired snapshot to a new one, unless it is gone or is still being read or written.
