@@ -38,11 +38,17 @@ pub(super) async fn run(args: Rollback, client: &mut Client, options: &ConnectOp
         }
     }
     let (revision, wanted) = (earlier.revision, Wanted::Earlier(earlier));
-    let effects: String = reverts.iter().map(|planned| revert::effect(planned) + "\n").collect();
+    let mut effects: String = reverts.iter().map(|planned| revert::effect(planned) + "\n").collect();
+    effects += &format!("All of stack {stack} stops, and starts again as revision {revision}.");
     if args.dry_run {
         let plan = request_plan(client, &wanted, args.prune).await?;
         apply::warn_of_rollback(&plan);
-        write_out(&(effects + &apply::plan_text(&plan, args.reveal)))?;
+        if args.data {
+            write_out(&format!("{effects}\n"))?;
+        }
+        if plan.changes_anything() || !args.data {
+            write_out(&apply::plan_text(&plan, args.reveal))?;
+        }
         return Ok(if plan.changes_anything() || args.data { Outcome::Changes } else { Outcome::Done });
     }
     if args.data {
@@ -52,7 +58,8 @@ pub(super) async fn run(args: Rollback, client: &mut Client, options: &ConnectOp
                 notice::warn(&format!("{} is not in revision {revision}, and stays stopped", service.service));
             }
         }
-        confirm(&args.sure, &format!("{effects}Stack {stack} stops, and starts again as revision {revision}."))?;
+        confirm(&args.sure, &effects)?;
+        anstream::eprintln!("returning stack {stack} to the code and data of revision {revision}");
         let reverted = tokio::select! {
             reverted = stop_and_revert(&stack, &reverts, options) => reverted,
             Ok(()) = tokio::signal::ctrl_c() => Ok(Outcome::Detached),

@@ -99,6 +99,15 @@ impl History {
             .skip(1)
             .min_by_key(|revision| revision.never_up.len() + usize::from(revision.rolled_back))
     }
+
+    /// The revision that `rollback --data` returns to. After a rollback, the user wants the data for the same code, and
+    /// not the revision that was just left.
+    pub fn data_rollback_target(&self) -> Option<&Revision> {
+        match self.revisions.last()?.record.again {
+            Some(number) => self.revisions.iter().find(|revision| revision.number == number),
+            None => self.rollback_target(),
+        }
+    }
 }
 
 impl Revision {

@@ -79,7 +79,7 @@ impl ClusterState {
         let snapshots = self.automatic_snapshots(volume);
         let owner = self.owner_of(volume).ok().map(|(node, _)| node);
         let targets: BTreeSet<_> =
-            self.history.values().filter_map(|history| Some(history.rollback_target()?.at)).collect();
+            self.history.values().filter_map(|history| Some(history.data_rollback_target()?.at)).collect();
         let mut retained = Vec::new();
         retained.extend(snapshots.iter().filter(|copy| copy.reason == CopyReason::Schedule).take(keep as usize));
         retained.extend(snapshots.iter().filter(|copy| !copy.revisions.is_empty()).take(keep as usize));

@@ -182,9 +182,9 @@ pub(super) fn not_reverted(refusal: Refusal) -> Status {
         Refusal::CannotMove { volume, why } => {
             Status::failed_precondition(format!("volume {volume} cannot be reverted: {why}"))
         }
-        Refusal::NoSuchVolume(volume) => {
-            Status::not_found(format!("there is no volume {volume} to revert: apply its stack first"))
-        }
+        Refusal::NoSuchVolume(volume) => Status::not_found(format!(
+            "there is no volume {volume} to revert: apply its stack first, or export the copy and import it as {volume}"
+        )),
         other => refused(other),
     }
 }

@@ -31,8 +31,10 @@ pub(super) async fn take(api: &Api, request: wire::SnapshotRequest) -> Result<wi
     if let Some(copy) = state.volume_copies.get(&volume) {
         return Err(refused(Refusal::IsCopy { copy: volume, of: copy.of.clone() }));
     }
-    if let Err(unknown @ Refusal::NoSuchVolume(_)) = state.owner_of(&volume) {
-        return Err(refused(unknown));
+    if let Err(Refusal::NoSuchVolume(_)) = state.owner_of(&volume) {
+        return Err(Status::not_found(format!(
+            "there is no volume {volume}: use its full name from `rctl volume ls`, such as STACK_VOLUME"
+        )));
     }
     if request.label.as_deref().is_some_and(|label| !is_label(label)) {
         return Err(Status::invalid_argument(format!(
@@ -72,7 +74,14 @@ pub(super) async fn for_revision(
     earlier: &wire::EarlierStack,
 ) -> Result<wire::RevisionSnapshotsResponse, Status> {
     let state = api.cluster.read();
-    let (stack, number) = history::earlier(&state, earlier)?;
+    let mut earlier = earlier.clone();
+    if earlier.revision == 0
+        && let Some(history) = state.history.get(&StackName::new(earlier.stack.as_str()).map_err(invalid_id)?)
+        && let Some(target) = history.data_rollback_target()
+    {
+        earlier.revision = target.number;
+    }
+    let (stack, number) = history::earlier(&state, &earlier)?;
     refuse_missing_images(&state, &api.broker, &stack).await?;
     let revisions = state.history.get(&stack.name).map_or(&[][..], |history| &history.revisions);
     let time = |number| revisions.iter().find(|revision| revision.number == number).map(|revision| revision.at);

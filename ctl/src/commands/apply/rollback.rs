@@ -2,7 +2,6 @@
 
 use roster_client::{Client, all, apply::Wanted, converge::Goal};
 use roster_model::{
-    id::StackName,
     report::{FilePlan, Revision, ServiceAction, StackPlan},
     spec::{FileId, FileKind},
 };
@@ -31,6 +30,10 @@ impl Rollback {
         let response = client.revisions(wire::RevisionsRequest { stack: plan.stack.to_string() }).await.ok()?;
         let revisions: Vec<Revision> = all(response.into_inner().revisions).ok()?;
         let (latest, earlier) = revisions.split_last()?;
+        // Undoing a rollback would repeat the migration that it was for.
+        if latest.again.is_some() && has_snapshots(plan) {
+            return None;
+        }
         // An earlier apply of the same file has made the change.
         let is_new = changes_file(plan);
         let files = if is_new { plan.files.clone() } else { changes_since(client, earlier.last()?).await?.files };
@@ -55,15 +58,26 @@ impl Rollback {
         Some(Self::Revision { number: target.number, prunes })
     }
 
-    pub(super) fn advice(&self, stack: &StackName) -> String {
+    pub(super) fn advice(&self, plan: &StackPlan) -> String {
+        let stack = &plan.stack;
         match self {
-            Self::Revision { number, prunes: true } => format!("To roll back: rctl rollback --prune {stack} {number}"),
-            Self::Revision { number, prunes: false } => format!("To roll back: rctl rollback {stack} {number}"),
+            Self::Revision { number, prunes } => {
+                let command = format!("rctl rollback {}{stack} {number}", if *prunes { "--prune " } else { "" });
+                if has_snapshots(plan) {
+                    format!("To roll back: {command}\nTo undo a migration too: {command} --data")
+                } else {
+                    format!("To roll back: {command}")
+                }
+            }
             Self::Undo(secret) => {
                 format!("To roll back, with the earlier content of {secret}: rctl rollout undo {stack}")
             }
         }
     }
+}
+
+fn has_snapshots(plan: &StackPlan) -> bool {
+    plan.volumes_to_snapshot().next().is_some()
 }
 
 /// Whether the plan does more than try a failed update again.

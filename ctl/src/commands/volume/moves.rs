@@ -77,7 +77,10 @@ pub(in crate::commands) async fn follow(
     };
     line.clear();
     let Some(ended) = ended.transpose()? else {
-        anstream::eprintln!("Stopped waiting. The move continues; `rctl volume move --cancel {name}` cancels it.");
+        let operation = if moved.restored_copy.is_empty() { "move" } else { "revert" };
+        anstream::eprintln!(
+            "Stopped waiting. The {operation} continues; `rctl volume move --cancel {name}` cancels it."
+        );
         return Ok(Outcome::Detached);
     };
     let volumes = ended.volumes.join(", ");

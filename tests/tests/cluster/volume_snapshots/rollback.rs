@@ -4,7 +4,7 @@ use std::fs;
 
 use roster_tests::{drive::Rctl, lab::cluster::TestCluster};
 
-use super::{assert_refused, until_copied};
+use super::{assert_has, assert_refused, spec, until_copied, write};
 
 /// The migration appends its version to the schema. Every program records its version and the schema that it has seen.
 const SPEC: &str = "name: shop
@@ -55,5 +55,27 @@ fn old_code_never_runs_against_the_new_schema_even_after_several_failed_repairs(
     let replaced = until_copied(&cluster, "replaced by a revert", "v1v2v3v4");
     let reverted = cluster.rctl(&["volume", "revert", "--yes", &replaced]);
     assert!(reverted.code == 0 && reverted.stderr.contains("`rctl restart shop/migrate`"), "{reverted:?}");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_data_can_follow_a_rollback_of_only_the_code() {
+    let (cluster, good) = (TestCluster::up(2, 1), spec("x-snapshots: {every: 1h, keep: 1}"));
+    cluster.apply(&good);
+    write(&cluster, "good");
+    cluster.apply(&good.replace("sleep inf", "sleep 9999"));
+    write(&cluster, "damaged");
+    cluster.ok(&["rollback", "--settle=1s", "shop"]);
+    assert_has(&cluster, "damaged");
+
+    let planned = cluster.rctl(&["rollback", "--data", "--dry-run", "shop"]).stdout;
+    assert!(planned.ends_with("starts again as revision 1.\n"), "{planned}");
+    cluster.ok(&["rollback", "--data", "--yes", "--settle=1s", "shop"]);
+    assert_has(&cluster, "good");
+
+    let broken = cluster.spec(&good.replace("sleep inf", "'false'"));
+    let failed = cluster.rctl(&["apply", "--timeout=10s", &broken.to_string_lossy()]);
+    assert!(failed.stderr.contains("To undo a migration too: rctl rollback shop"), "{failed:?}");
     cluster.down();
 }
