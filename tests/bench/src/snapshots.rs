@@ -44,7 +44,7 @@ services:
   db:
     image: postgres:15
     command: postgres -c max_wal_size=128MB
-    environment: {POSTGRES_PASSWORD_FILE: /run/secrets/password}
+    environment: {PGUSER: postgres, POSTGRES_PASSWORD_FILE: /run/secrets/password}
     secrets: [password]
     healthcheck: {test: pg_isready -h 127.0.0.1, interval: 1s, start_period: 5m}
     volumes: ['data:/var/lib/postgresql/data']
@@ -71,7 +71,7 @@ fn measure_case(cluster: &TestCluster, case: &str, gib: u32, files: u32, with_pe
     stand_in_images::load(cluster, &["postgres"]);
     fs::write(cluster.spec_file().with_file_name("password"), "secret")?;
     cluster.apply(SPEC);
-    cluster.ok(&["exec", "db", "pgbench", "-U", "postgres", "-iq", &format!("--scale={}", gib * SCALE_PER_GIB)]);
+    cluster.ok(&["exec", "db", "pgbench", "-iq", &format!("--scale={}", gib * SCALE_PER_GIB)]);
     for number in 0..files {
         let directory = data.join("files").join((number / FILES_PER_DIRECTORY).to_string());
         fs::create_dir_all(&directory)?;
@@ -123,7 +123,7 @@ fn local_copy(directory: &Path) -> Result<f64> {
 
 /// The seconds until a query finds a table that only the snapshot has.
 fn revert(cluster: &TestCluster) -> Result<f64> {
-    let sql = |statement| run(&mut cluster.rctl_command(&["exec", "db", "psql", "-U", "postgres", "-c", statement]));
+    let sql = |statement| run(&mut cluster.rctl_command(&["exec", "db", "psql", "-c", statement]));
     sql("DROP TABLE pgbench_tellers")?;
     sync();
     let began = Instant::now();
