@@ -105,7 +105,8 @@ impl Containers for Api {
         let requester = requester(&request)?;
         let state = read(&self.cluster, &request).await?;
         all_know(&state, CONTAINERS, "cannot do this")?;
-        let (service, command) = run::command(&state, request.into_inner(), requester.request_id.as_deref())?;
+        let image = run::current_image(&state, &self.broker, &request.get_ref().service).await?;
+        let (service, command) = run::command(&state, request.into_inner(), image, requester.request_id.as_deref())?;
         let changed = self.cluster.change_for(requester, command).await?;
         Ok(Response::new(wire::RunResponse { version: changed.version.0, service: service.into() }))
     }

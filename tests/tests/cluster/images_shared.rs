@@ -89,8 +89,13 @@ fn a_loaded_tag_is_pinned_until_an_apply_or_a_restart() {
     cluster.ok(&["image", "prune"]);
     assert_eq!(version_after("rollback", "shop"), "1");
     build("3");
+    assert_eq!(cluster.ok(&["run", "--rm", "--entrypoint=sh", "web", "-c", "echo -n $VERSION"]), "3");
     assert_eq!(version_after("restart", "web"), "3");
     assert_eq!(cluster.rctl(&["plan", &file]).code, 0);
+    build("4");
+    assert_eq!(version_after("apply", &file), "4");
+    cluster.ok(&["image", "prune"]);
+    assert_eq!(version_after("rollback", "shop"), "3");
     cluster.down();
 }
 

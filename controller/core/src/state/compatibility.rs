@@ -15,7 +15,7 @@ use super::{
 };
 use crate::protocol::{
     ACCESS_END, ANONYMOUS_VOLUMES, COLD_START, DATA, FALLBACK, FEATURES, IMAGE_ARCHITECTURES, JOURNALD,
-    LARGEST_MEMORY_USER, LATE_RENEWAL, LINKS, MISSED_TAGS, MOVES, PAST_RUNS, PLAIN, PROBES, PROJECT_FILES,
+    LARGEST_MEMORY_USER, LATE_RENEWAL, LINKS, LOCAL_PINS, MISSED_TAGS, MOVES, PAST_RUNS, PLAIN, PROBES, PROJECT_FILES,
     REPLACED_CERTIFICATES, RESOURCE_CONDITIONS, SAFE_UPDATES, SNAPSHOTS, STABLE_ADDRESSES, STACK_PROJECTS, SUBNET_POOL,
     WRITTEN_VOLUMES, needed_for,
 };
@@ -103,6 +103,13 @@ impl ClusterState {
             (self.services.values().any(|service| !service.spec.project_sources.is_empty()), PROJECT_FILES),
             (self.security.users.values().any(|user| user.access_ends.is_some()), ACCESS_END),
             (self.history.values().any(|history| !history.projects.is_empty()), STACK_PROJECTS),
+            (
+                self.history
+                    .values()
+                    .flat_map(|history| &history.revisions)
+                    .any(|revision| !revision.renewed_images.is_empty()),
+                LOCAL_PINS,
+            ),
             (needs_written, WRITTEN_VOLUMES),
             (needs_safe_updates, SAFE_UPDATES),
             (needs_architectures, IMAGE_ARCHITECTURES),

@@ -54,6 +54,9 @@ pub struct Revision {
     /// The contents of the stack's own configs. Secrets are not kept: a rollback must not restore an old password.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub configs: BTreeMap<FileId, Arc<Sealed>>,
+    /// The pins that restarts have renewed. A rollback returns to the images that the revision ran last.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub renewed_images: BTreeMap<ServiceName, String>,
 }
 
 fn user_name(caller: &str) -> &str {
@@ -64,6 +67,11 @@ impl Record {
     /// The user's name without the role.
     pub fn user(&self) -> &str {
         user_name(&self.by)
+    }
+
+    fn stack(&self) -> io::Result<StackSpec> {
+        let bytes = zstd::decode_all(&*self.spec)?;
+        message_pack::read(&mut bytes.as_slice()).map_err(io::Error::other)
     }
 
     /// Creates the record of a stack whose secrets and configs are already encrypted.
@@ -112,12 +120,22 @@ impl History {
 
 impl Revision {
     pub fn stack(&self) -> io::Result<StackSpec> {
-        let bytes = zstd::decode_all(&*self.record.spec)?;
-        message_pack::read(&mut bytes.as_slice()).map_err(io::Error::other)
+        let mut stack = self.record.stack()?;
+        for (name, image) in &self.renewed_images {
+            if let Some(spec) = stack.services.get_mut(name) {
+                spec.set_local_image(image.clone());
+            }
+        }
+        Ok(stack)
     }
 
     pub(super) fn is_same(&self, record: &Record, configs: &BTreeMap<FileId, Arc<Sealed>>) -> bool {
-        !self.rolled_back && self.record.spec == record.spec && self.configs == *configs
+        let has_same_spec = if self.renewed_images.is_empty() {
+            self.record.spec == record.spec
+        } else {
+            matches!((self.stack(), record.stack()), (Ok(own), Ok(other)) if own == other)
+        };
+        !self.rolled_back && has_same_spec && self.configs == *configs
     }
 
     /// The size in bytes.

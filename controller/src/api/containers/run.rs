@@ -1,6 +1,9 @@
-//! Derives a one-off service from a service's spec (`rctl run`). Pure.
+//! Derives a one-off service from a service's spec (`rctl run`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use roster_controller_core::state::{ClusterState, OneOff, command::Command};
 use roster_model::{
@@ -18,8 +21,10 @@ use tonic::Status;
 use crate::{
     api::{
         filter::{FilterError, Selection},
+        images::resolve::local_pins,
         validate::validated,
     },
+    dispatch::broker::Broker,
     status::{invalid_id, malformed},
 };
 
@@ -28,10 +33,20 @@ const SUFFIX: usize = 8;
 /// Maximum length of the service name before `-run-`, so that the result is still a valid name.
 const STEM: usize = 63 - SUFFIX - "-run-".len();
 
+/// The image that a restart would give the service, if that is another. Users run a migration before that restart.
+pub(super) async fn current_image(
+    state: &ClusterState,
+    broker: &Arc<Broker>,
+    name: &str,
+) -> Result<Option<String>, Status> {
+    Ok(local_pins::renewed(state, broker, &[service(state, name)?].into()).await.into_values().next())
+}
+
 /// Returns the one-off's name and the command that creates it. The same request always gives the same result.
 pub(super) fn command(
     state: &ClusterState,
     request: wire::RunRequest,
+    image: Option<String>,
     id: Option<&str>,
 ) -> Result<(ServiceId, Command), Status> {
     let of = service(state, &request.service)?;
@@ -42,7 +57,11 @@ pub(super) fn command(
     };
     let one_off = OneOff { of: of.name, remove_when_ended: request.remove_when_ended };
     let replica = request.replica;
+    let image = image.filter(|_| request.sources.is_none());
     let mut spec = once(&service.spec, request)?;
+    if let Some(image) = image {
+        spec.set_local_image(image);
+    }
     choose_volumes(state, &mut spec.task, replica)?;
     // Validate as for an apply: the user's overrides are checked like the rest of the spec.
     let volumes = spec.task.volumes().map(|volume| (volume.clone(), VolumeSpec::default())).collect_map();

@@ -1,10 +1,13 @@
 //! The revision history of a stack, which is removed with the stack.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use roster_model::{
     collect::CollectBTree,
-    id::{ServiceName, StackName, Version},
+    id::{ServiceId, ServiceName, StackName, Version},
     spec::{FileKind, FileSource, StackSpec},
     time::Timestamp,
 };
@@ -39,6 +42,7 @@ impl Edit<'_> {
             record: record.clone(),
             rolled_back: false,
             configs,
+            renewed_images: BTreeMap::new(),
         });
         let mut size = 0;
         let fitting = revisions.iter().rev().take(MAX_REVISIONS).take_while(|revision| {
@@ -59,6 +63,17 @@ impl Edit<'_> {
         {
             Arc::make_mut(history).projects.insert(record.user().to_owned(), project.to_owned());
             self.changed = true;
+        }
+    }
+
+    /// Replaces a service's image in the latest revision, unless an undo has left that revision's image.
+    pub(super) fn record_renewed_image(&mut self, id: &ServiceId, before: &str, after: &str) {
+        if let Some(history) = self.state.history.get_mut(&id.stack)
+            && let Some(latest) = Arc::make_mut(history).revisions.last_mut()
+            && let Ok(stack) = latest.stack()
+            && stack.services.get(&id.name).is_some_and(|spec| spec.task.image == before)
+        {
+            latest.renewed_images.insert(id.name.clone(), after.to_owned());
         }
     }
 

@@ -35,6 +35,7 @@ impl Edit<'_> {
             return;
         }
         let mut next = Service::clone(service);
+        self.record_renewed_image(id, &next.spec.task.image, image);
         next.spec.set_local_image(image.to_owned());
         (next.version, next.updated_at) = (self.version, self.at);
         self.put_service(next);

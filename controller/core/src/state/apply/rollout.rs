@@ -35,7 +35,10 @@ impl Edit<'_> {
         let earlier = match &rollout.earlier {
             // Only settings outside the task spec changed, and a rollback keeps them.
             Some(earlier) if same_task => {
-                let around = ServiceSpec { task: earlier.spec.task.clone(), ..spec.clone() };
+                let mut around = ServiceSpec { task: earlier.spec.task.clone(), ..spec.clone() };
+                if earlier.spec.local_pin().is_some() {
+                    around.set_local_image(around.task.image.clone());
+                }
                 Some(Earlier { spec: Arc::new(around), ..earlier.clone() })
             }
             // An unfinished update has proved nothing, so keep the rollback target from before it.

@@ -38,7 +38,7 @@ fn request(command: &[&str]) -> wire::RunRequest {
 }
 
 fn made(request: wire::RunRequest, id: &str) -> (ServiceId, OneOff, ServiceSpec) {
-    match command(&state(), request, Some(id)) {
+    match command(&state(), request, None, Some(id)) {
         Ok((id, Command::RunOnce { service, one_off, spec })) => {
             assert_eq!(id, service);
             (id, one_off, *spec)
@@ -87,7 +87,7 @@ fn the_same_request_is_the_same_one_off() {
 #[test]
 fn invalid_requests_are_refused() {
     let refused = |request: wire::RunRequest, words: &str| {
-        let status = command(&state(), request, Some("one")).expect_err("it cannot be");
+        let status = command(&state(), request, None, Some("one")).expect_err("it cannot be");
         assert!(status.message().contains(words), "{status:?}");
     };
     refused(wire::RunRequest { service: "wep".into(), ..request(&[]) }, "did you mean \"web\"?");
