@@ -27,7 +27,8 @@ async fn ulimits_sysctls_shared_memory_and_the_oom_score() {
     let both = |soft, hard| Ulimit { soft, hard };
     let mut spec = sh(script);
     let log = says(&host, "default", spec.clone()).await;
-    assert!(log.ends_with("\n0\n800\nsize=65536k\n"), "{log}");
+    let own_score: i32 = std::fs::read_to_string("/proc/self/oom_score_adj").unwrap().trim().parse().unwrap();
+    assert!(log.ends_with(&format!("\n0\n{}\nsize=65536k\n", (own_score + 500).clamp(0, 800))), "{log}");
     spec.kernel = KernelSettings {
         ulimits: [("nofile".to_owned(), both(Some(77), Some(99))), ("core".to_owned(), both(None, None))].into(),
         sysctls: text(&[

@@ -224,7 +224,7 @@ pub(super) fn memory(context: &mut Context<'_>, node: &Node, key: &str) -> Optio
     Some(value).filter(|value| *value > 0)
 }
 
-/// `-1` and `0` mean "no limit", as for Docker.
+/// `-1` and `0` set no limit, so the node's default applies.
 pub(super) fn pids(context: &mut Context<'_>, node: &Node, key: &str) -> Option<u64> {
     if context.text(node, key)? == "-1" {
         return None;

@@ -22,8 +22,10 @@ const MIN_QUOTA: u64 = 1_000;
 const NETWORK_SYSCTLS: [(&str, &str); 2] =
     [("net.ipv4.ip_unprivileged_port_start", "0"), ("net.ipv4.ping_group_range", "0 2147483647")];
 
-/// The `oom_score_adj` of a container without a reservation: far above the host's programs, and below builds.
-const OOM_SCORE: u64 = 800;
+/// How far the default `oom_score_adj` is above the agent's. With the agent's systemd unit, the default is zero.
+const OOM_SCORE_MARGIN: i32 = 500;
+/// The default `oom_score_adj` stays below that of builds.
+const MAX_OOM_SCORE: i32 = 800;
 /// By default, a container may use this fraction of the budget's processes.
 const PROCESS_DIVISOR: u64 = 4;
 
@@ -32,15 +34,18 @@ const PROCESS_DIVISOR: u64 = 4;
 pub struct Budget {
     /// In bytes.
     pub memory: u64,
-    /// Threads count too.
-    pub processes: u64,
+    /// Threads count too. `None` if the kernel cannot limit them.
+    pub processes: Option<u64>,
+    /// The agent's own `oom_score_adj`.
+    pub agent_oom_score: i32,
 }
 
 /// The OOM killer adds this value to a process's usage, in thousandths of the memory. Subtracting the reservation
 /// therefore ranks processes by how far they exceed it.
 pub(super) fn oom_score_adj(task: &TaskSpec, budget: Budget) -> i32 {
     let reserved = task.resources.reservations.memory.unwrap_or(0).saturating_mul(1000).div_ceil(budget.memory.max(1));
-    task.kernel.oom_score_adj.unwrap_or(OOM_SCORE.saturating_sub(reserved) as i32)
+    let reserved = i32::try_from(reserved).unwrap_or(i32::MAX).min(OOM_SCORE_MARGIN - 1);
+    task.kernel.oom_score_adj.unwrap_or((budget.agent_oom_score + OOM_SCORE_MARGIN).clamp(0, MAX_OOM_SCORE) - reserved)
 }
 
 fn signed(number: u64) -> i64 {
@@ -53,8 +58,9 @@ pub(super) fn resources(
     budget: Budget,
 ) -> Result<LinuxResources, OciSpecError> {
     let mut resources = LinuxResources::default();
-    let pids = wanted.limits.pids.unwrap_or(budget.processes.div_ceil(PROCESS_DIVISOR));
-    resources.set_pids(Some(LinuxPidsBuilder::default().limit(signed(pids)).build()?));
+    if let Some(pids) = wanted.limits.pids.or(budget.processes.map(|total| total.div_ceil(PROCESS_DIVISOR))) {
+        resources.set_pids(Some(LinuxPidsBuilder::default().limit(signed(pids)).build()?));
+    }
     let memory = memory(wanted)?;
     resources.set_memory(Some(memory).filter(|memory| *memory != LinuxMemory::default()));
     let cpu = cpu(wanted)?;

@@ -47,7 +47,7 @@ fn spec_with(image: &ImageConfiguration, task: TaskSpec, devices: &HostDevices) 
         cgroup: "/roster/t1".into(),
         cgroup2: false,
         platform: Platform { kernel: (6, 1) },
-        budget: Budget { memory: 1000 << 20, processes: 4000 },
+        budget: Budget { memory: 1000 << 20, processes: Some(4000), agent_oom_score: -500 },
         default_apparmor: false,
         devices,
         cdi: &Edits::default(),
@@ -261,9 +261,12 @@ fn shared_namespaces_of_the_host_are_not_made() {
 
 #[test]
 fn a_reservation_lowers_the_oom_score() {
-    for (mebibytes, expected) in [(None, 800), (Some(100), 700), (Some(5000), 0)] {
+    for (mebibytes, expected) in [(None, 0), (Some(100), -100), (Some(5000), -499)] {
         let mut task = TaskSpec::of_image("i");
         task.resources.reservations.memory = mebibytes.map(|count: u64| count << 20);
-        assert_eq!(limits::oom_score_adj(&task, Budget { memory: 1000 << 20, processes: 1 }), expected);
+        assert_eq!(
+            limits::oom_score_adj(&task, Budget { memory: 1000 << 20, processes: None, agent_oom_score: -500 }),
+            expected
+        );
     }
 }

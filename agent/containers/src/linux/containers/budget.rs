@@ -17,16 +17,23 @@ impl Containers {
     /// Includes the limits that an administrator has set on a cgroup above the containers.
     pub(super) fn budget(&self) -> Result<Budget, RuntimeError> {
         let unknown = |error: io::Error| failed("read the host's limits".to_owned(), error);
-        let memory = sysinfo().map_err(|errno| unknown(errno.into()))?.ram_total();
-        let mut budget = Budget { memory, processes: max_processes().map_err(unknown)? };
+        let mut memory = sysinfo().map_err(|errno| unknown(errno.into()))?.ram_total();
+        let mut processes = max_processes().map_err(unknown)?;
         for directory in self.hierarchies.dirs(&self.parent()).map_err(|error| unknown(io::Error::other(error)))?.0 {
             for cgroup in directory.ancestors().take_while(|path| path.starts_with("/sys/fs/cgroup")) {
                 let memory_file = if self.hierarchies.is_v2() { "memory.max" } else { "memory.limit_in_bytes" };
-                budget.memory = budget.memory.min(read_limit(&cgroup.join(memory_file)).map_err(unknown)?);
-                budget.processes = budget.processes.min(read_limit(&cgroup.join("pids.max")).map_err(unknown)?);
+                memory = memory.min(read_limit(&cgroup.join(memory_file)).map_err(unknown)?);
+                processes = processes.min(read_limit(&cgroup.join("pids.max")).map_err(unknown)?);
             }
         }
-        Ok(budget)
+        // With cgroup v1, the runtime requires the pids controller anyway.
+        let can_limit = !self.hierarchies.is_v2()
+            || fs::read_to_string("/sys/fs/cgroup/cgroup.controllers").map_err(unknown)?.contains("pids");
+        Ok(Budget {
+            memory,
+            processes: can_limit.then_some(processes),
+            agent_oom_score: own_oom_score().map_err(unknown)?,
+        })
     }
 
     /// Limits the parent cgroup, which exists once a container has started. Otherwise several containers that each
@@ -40,6 +47,10 @@ impl Containers {
         }
         Ok(())
     }
+}
+
+fn own_oom_score() -> io::Result<i32> {
+    fs::read_to_string("/proc/self/oom_score_adj")?.trim().parse().map_err(io::Error::other)
 }
 
 fn max_processes() -> io::Result<u64> {
