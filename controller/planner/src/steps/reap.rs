@@ -17,7 +17,7 @@ use crate::{HISTORY, draft::Draft, replica::desired_slots::DesiredSlots};
 /// How long a finished one-off stays before its automatic removal, so that watchers can see how it exited.
 pub const LINGER: Duration = Duration::from_secs(5);
 /// Finished one-offs that stay listed in the whole cluster.
-const ONE_OFFS_KEPT: usize = 100;
+const ONE_OFFS_KEPT: usize = 500;
 
 pub(crate) fn reconcile(draft: &mut Draft) {
     retire(draft);
