@@ -1,6 +1,6 @@
 //! Join tokens, users and CAs. Every edit needs an initialised cluster.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use roster_model::{
     event::Action,
@@ -17,6 +17,9 @@ use crate::{
         TokenRecord, TokenRole, UserRecord, UserRole, command::Refusal,
     },
 };
+
+/// A certificate's lifetime is computed this long before it is signed, at most.
+const SIGNING_TIME: Duration = Duration::from_secs(5);
 
 impl Edit<'_> {
     pub(super) fn init_cluster(&mut self, cluster: &ClusterId, authority: &AuthorityRecord) -> Result<(), Refusal> {
@@ -122,6 +125,10 @@ impl Edit<'_> {
         if let Holder::User(name) = holder
             && let Some(user) = self.edit_security().users.get_mut(name)
         {
+            // The end may have been set after the certificate was signed.
+            if user.access_ends.is_some_and(|end| grant.expires.since(end) > SIGNING_TIME) {
+                return Err(Refusal::Limit(format!("the access of user {name} has just changed; try again")));
+            }
             user.expires = grant.expires;
             if self.state.controllers_support(ACCESS_END) {
                 self.emit_cluster(Action::Update, || {
