@@ -138,7 +138,7 @@ pub(super) async fn confirm_prune_all(nodes: &[String], force: bool, options: &C
             notice::warn(&format!("cannot tell which images no registry has: {error}"));
         }
     }
-    if force || !terminal::is_attended() {
+    if force || !terminal::is_attended() || !terminal::is_in_foreground(std::io::stdin()) {
         return Ok(());
     }
     match prompt::is_confirmed("Remove the unused images of all users, and the build cache?") {
