@@ -465,7 +465,7 @@ impl<R: Runtime> Reconciler<R> {
 
     fn settle(&mut self, task: &TaskId, mut status: TaskStatus) {
         // A shim knows other containers only by their task IDs.
-        if let Some(Cause::OomKilled { largest_user: Some(user), .. }) = &mut status.cause
+        if let Some(Cause::OomKilled { largest_container: Some(user), .. }) = &mut status.cause
             && let Some(set) = &self.current.set
             && let Some(assignment) = set.tasks.values().find(|assignment| assignment.task.as_str() == user)
         {

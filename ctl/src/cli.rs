@@ -168,8 +168,8 @@ pub enum Command {
 Shows the plan, applies it (planning again if the stack changed in between), then waits until every replica is up. \
 Services of the stack that are missing from the file are listed, and removed only with --prune.
 
-If only other users have applied the stack, or you applied it from another project, a terminal is asked first, and a \
-script is warned. Set COMPOSE_PROJECT_NAME to get a stack of your own.
+If only other users have applied the stack, or you applied it from another project, rctl asks for confirmation on a \
+terminal, and otherwise prints a warning. Set COMPOSE_PROJECT_NAME to get a stack of your own.
 
 Examples:
   rctl apply

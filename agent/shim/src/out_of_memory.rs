@@ -27,7 +27,7 @@ pub(crate) fn has_reached(cgroup: &CgroupDirs, limit: u64) -> bool {
 }
 
 /// Compares the exited container with its sibling cgroups. The page cache does not count, because it is reclaimable.
-pub(crate) fn largest_user(cgroup: &CgroupDirs) -> Option<TaskId> {
+pub(crate) fn largest_container(cgroup: &CgroupDirs) -> Option<TaskId> {
     let own = cgroup.0.iter().find(|directory| directory.join("memory.stat").exists())?;
     // The exited container's memory is free by now, so it counts with the peak of its largest process.
     let own_bytes = u64::try_from(getrusage(UsageWho::RUSAGE_CHILDREN).ok()?.max_rss()).ok()? * 1024;

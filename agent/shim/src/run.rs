@@ -81,7 +81,7 @@ pub(crate) fn run(
         _ => verdict(sys::WaitStatus::from_bytes(&reported).unwrap_or(status), cgroup),
     };
     let largest_memory_user = match how {
-        Exit::OutOfMemory { limit: None } => out_of_memory::largest_user(cgroup),
+        Exit::OutOfMemory { limit: None } => out_of_memory::largest_container(cgroup),
         _ => None,
     };
     if making.foreign {

@@ -496,8 +496,8 @@ fn by_exit(ended: &Ended) -> (TaskState, Cause) {
         Exit::Code(code) => (TaskState::Failed, Cause::Exited { code }),
         Exit::Signal(signal) => (TaskState::Failed, Cause::Signaled { signal }),
         Exit::OutOfMemory { limit } => {
-            let largest_user = ended.largest_memory_user.as_ref().map(ToString::to_string);
-            (TaskState::Failed, Cause::OomKilled { limit, largest_user })
+            let largest_container = ended.largest_memory_user.as_ref().map(ToString::to_string);
+            (TaskState::Failed, Cause::OomKilled { limit, largest_container })
         }
         Exit::ShimLost => (TaskState::Failed, Cause::ShimLost { host_restarted: false }),
         Exit::LeaseLost => (TaskState::Failed, Cause::LeaseLost),

@@ -119,7 +119,7 @@ pub const PRUNE_EVENTS: u32 = 8;
 /// The version that added the projects from which users have applied a stack.
 pub const STACK_PROJECTS: u32 = 8;
 
-/// The version that added `largest_user` to `Cause::OomKilled`.
+/// The version that added `largest_container` to `Cause::OomKilled`.
 pub const LARGEST_MEMORY_USER: u32 = 8;
 
 /// The version since which finished one-offs expire, and do not count as services.

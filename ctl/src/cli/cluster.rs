@@ -446,7 +446,7 @@ Examples:
         /// How long each certificate is valid. The user can renew it before it expires [default: 365d]
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         ttl: Option<Duration>,
-        /// End the access at this time, or at the start of this day. No renewal passes it [default: the user's
+        /// End the access at this time, or at the start of this day. Renewals cannot extend it [default: the user's
         /// current end, if any]
         #[arg(long, value_name = "DATE", value_parser = date)]
         until: Option<Timestamp>,

@@ -82,7 +82,7 @@ fn problem() -> Vec<Task> {
                 ],
             }),
         ),
-        task(4, "dddd", TaskState::Failed, Some(Cause::OomKilled { limit: Some(64 << 20), largest_user: None })),
+        task(4, "dddd", TaskState::Failed, Some(Cause::OomKilled { limit: Some(64 << 20), largest_container: None })),
         task(5, "eeee", TaskState::Failed, Some(Cause::GaveUp { attempts: 3, last: exited })),
         task(6, "ffff", TaskState::Failed, Some(Cause::Unhealthy { failures: 3, output: "a\u{1b}[2Jb\nc".into() })),
         task(

@@ -143,7 +143,7 @@ pub enum Cause {
         limit: Option<u64>,
         /// If the host ran out: the container that used the most memory.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        largest_user: Option<String>,
+        largest_container: Option<String>,
     },
     /// If `failures` is 0, the container still runs: its last probe failed, but more must fail before it is replaced.
     Unhealthy {
@@ -408,10 +408,10 @@ impl fmt::Display for Cause {
             Cause::OomKilled { limit: Some(limit), .. } => {
                 write!(f, "killed by the kernel: out of memory (limit {})", Bytes(*limit))
             }
-            Cause::OomKilled { limit: None, largest_user: Some(name) } => {
+            Cause::OomKilled { limit: None, largest_container: Some(name) } => {
                 write!(f, "killed by the kernel: the host is out of memory, and its largest container is {name}")
             }
-            Cause::OomKilled { limit: None, largest_user: None } => {
+            Cause::OomKilled { limit: None, largest_container: None } => {
                 write!(f, "killed by the kernel: the host is out of memory")
             }
             Cause::Unhealthy { failures, output } => {

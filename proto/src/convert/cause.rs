@@ -59,7 +59,7 @@ impl From<Cause> for wire::Cause {
             }
             Cause::Exited { code } => Kind::Exited(code),
             Cause::Signaled { signal } => Kind::Signaled(signal),
-            Cause::OomKilled { limit, largest_user } => Kind::OomKilled(w::OomKilled { limit, largest_user }),
+            Cause::OomKilled { limit, largest_container } => Kind::OomKilled(w::OomKilled { limit, largest_container }),
             Cause::Unhealthy { failures, output } => {
                 Kind::Unhealthy(w::Unhealthy { failures, output, not_ready: false })
             }
@@ -142,7 +142,7 @@ pub(crate) fn from_wire(cause: wire::Cause, depth: usize) -> Result<Cause, Conve
         },
         Kind::Exited(code) => Cause::Exited { code },
         Kind::Signaled(signal) => Cause::Signaled { signal },
-        Kind::OomKilled(w) => Cause::OomKilled { limit: w.limit, largest_user: w.largest_user },
+        Kind::OomKilled(w) => Cause::OomKilled { limit: w.limit, largest_container: w.largest_container },
         Kind::Unhealthy(w) if w.not_ready => Cause::NotReady { reason: w.output },
         Kind::Unhealthy(w) => Cause::Unhealthy { failures: w.failures, output: w.output },
         Kind::Stopped(reason) => Cause::Stopped { reason: enumeration::<wire::StopReason, _>("stopped", reason)? },

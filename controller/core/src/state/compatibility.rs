@@ -114,7 +114,7 @@ impl ClusterState {
             (needs_safe_updates, SAFE_UPDATES),
             (needs_architectures, IMAGE_ARCHITECTURES),
             (
-                self.holds_cause(|cause| matches!(cause, Cause::OomKilled { largest_user: Some(_), .. })),
+                self.holds_cause(|cause| matches!(cause, Cause::OomKilled { largest_container: Some(_), .. })),
                 LARGEST_MEMORY_USER,
             ),
             (needs_conditions, RESOURCE_CONDITIONS),

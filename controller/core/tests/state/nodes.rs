@@ -277,7 +277,7 @@ fn new_oom_kills_are_an_event_if_all_controllers_support_them() {
 #[test]
 fn the_largest_memory_user_is_stored_if_all_controllers_support_it() {
     let killed = |name: Option<&str>| {
-        Some(roster_model::cause::Cause::OomKilled { limit: None, largest_user: name.map(str::to_owned) })
+        Some(roster_model::cause::Cause::OomKilled { limit: None, largest_container: name.map(str::to_owned) })
     };
     for (has_old_controller, expected) in [(false, Some("s/db.1")), (true, None)] {
         let (mut state, node) = (founded(), node_id("n0"));

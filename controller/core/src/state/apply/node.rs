@@ -360,8 +360,8 @@ impl Edit<'_> {
         if !self.state.controllers_support(LARGEST_MEMORY_USER) {
             let restart_cause = reported.local_restarts.as_mut().map(|restarts| &mut restarts.cause);
             for cause in reported.cause.iter_mut().chain(restart_cause) {
-                if let Cause::OomKilled { largest_user, .. } = cause {
-                    *largest_user = None;
+                if let Cause::OomKilled { largest_container, .. } = cause {
+                    *largest_container = None;
                 }
             }
         }

@@ -17,7 +17,7 @@ fn actions(before: &Snapshot, after: &Snapshot) -> Vec<String> {
 fn killed() -> Task {
     let mut task = task("t1", TaskState::Failed);
     (task.status.cause, task.status.finished) =
-        (Some(Cause::OomKilled { limit: None, largest_user: None }), Some(Timestamp(40)));
+        (Some(Cause::OomKilled { limit: None, largest_container: None }), Some(Timestamp(40)));
     task
 }
 
