@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use roster_client::ConnectOptions;
+use roster_client::{Client, ConnectOptions};
 use roster_compose::{
-    Builds,
+    Builds, Loaded,
     build_spec::{self, Named},
 };
 use roster_model::{architecture::normalize, id::ServiceName, spec::StackSpec};
 
-use super::distribution::warn_of;
+use super::{distribution::warn_of, plain};
 use crate::{
     build::{self, Screen},
     error::Error,
@@ -25,6 +25,30 @@ pub(super) struct Choices {
     pub(super) pull: bool,
     /// Build only to learn the image id, without moving any tag.
     pub(super) unnamed: bool,
+}
+
+/// Gives a service the build of another whose image it names, because other users may move that tag at any time.
+pub(super) async fn share_builds(Loaded { stack, builds, .. }: &mut Loaded, client: &Client) -> Result<(), Error> {
+    let mut shared = Builds::new();
+    for (builder, recipe) in &*builds {
+        let Some(built) = stack.services.get(builder) else { continue };
+        for (name, spec) in &stack.services {
+            if spec.task.image == built.task.image && !builds.contains_key(name) {
+                shared.insert(name.clone(), recipe.clone());
+            }
+        }
+    }
+    if shared.is_empty() {
+        return Ok(());
+    }
+    // Pinning a service that an earlier release has deployed would restart it.
+    for view in plain::listed(client, false).await? {
+        if view.id.stack == stack.name && !view.spec.task.image.contains('@') {
+            shared.remove(&view.id.name);
+        }
+    }
+    builds.extend(shared);
+    Ok(())
 }
 
 /// Builds the images of a stack's services and pins their specs to the resulting ids, so that a service is replaced

@@ -81,3 +81,20 @@ fn twelve_students_see_only_their_own_code_and_data() {
     assert_eq!(cluster.ok(&["services", "-q"]) + &cluster.ok(&["volume", "ls", "-q"]), "");
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_service_that_names_a_built_image_keeps_its_own_project_s_code() {
+    let (cluster, directory) = (TestCluster::up(1, 1), tempfile::tempdir().unwrap());
+    let file = directory.path().join("compose.yaml").to_string_lossy().into_owned();
+    fs::write(&file, "services: {web: {build: ., image: 'hw:1'}, worker: {image: 'hw:1'}}").unwrap();
+    for name in ["ann", "ben"] {
+        let dockerfile = format!("FROM roster-hello\nENV AUTHOR={name}\nSTOPSIGNAL SIGKILL\nCMD sleep inf\n");
+        fs::write(directory.path().join("Dockerfile"), dockerfile).unwrap();
+        cluster.ok(&["apply", "--settle=0s", "-p", name, &file]);
+        assert_eq!(cluster.rctl(&["plan", "-p", name, &file]).code, 0);
+    }
+    cluster.ok(&["restart", "--settle=0s", "ann"]);
+    assert_eq!(cluster.ok(&["exec", "ann/worker", "sh", "-c", "echo $AUTHOR"]), "ann\n");
+    cluster.down();
+}

@@ -19,7 +19,7 @@ use crate::{
         self, downloads, plain,
         project_files::{Consent, ProjectFiles},
         sent_files::SentFiles,
-        service_builds::{Choices, build_services},
+        service_builds::{Choices, build_services, share_builds},
     },
     error::Error,
     registry::find_login,
@@ -95,6 +95,7 @@ impl Sources {
         options: &ConnectOptions,
     ) -> Result<(), Error> {
         let mut project = ProjectFiles::decide(&mut self.loaded, self.send_files, client, options).await?;
+        share_builds(&mut self.loaded, client).await?;
         if !self.selected.is_empty() {
             self.add_dependencies(&plain::listed(client, false).await?);
             self.drop_unselected();
