@@ -1,6 +1,6 @@
 //! Plain containers: `create`, `wait`, `rename` and their removal.
 
-mod spec;
+pub(super) mod spec;
 
 use roster_client::{Client, ConnectOptions, Containers, Transport, all, wait};
 use roster_model::{

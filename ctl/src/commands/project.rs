@@ -79,7 +79,16 @@ fn changed_stacks(command: &mut Command) -> Result<Option<wire::StackOwnersReque
             request = owners::by_stack(&stack_or_current(args.stack.as_deref())?)
         }
         // An image may have the name of a stack.
-        Command::Run(args) if !args.build => request.services.push(args.service.clone()),
+        Command::Run(args) if !args.build => {
+            request.services.push(args.service.clone());
+            request.volumes = plain::spec::volume_names(&args.settings)?;
+        }
+        Command::Create(args) => {
+            request.volumes = plain::spec::volume_names(&args.settings)?;
+            if request.volumes.is_empty() {
+                return Ok(None);
+            }
+        }
         Command::Volume(
             Volume::Rm(RemoveVolumes { names, .. })
             | Volume::Revert(RevertVolume { names, .. })
@@ -169,7 +178,7 @@ async fn add_default(command: &mut Command, options: &ConnectOptions) -> Result<
 /// The stack that a command names, or else the project's.
 pub(super) fn stack_or_current(named: Option<&str>) -> Result<String, Error> {
     if let Some(stack) = named {
-        return Ok(stack.to_owned());
+        return Ok(stack.strip_suffix('/').unwrap_or(stack).to_owned());
     }
     match current()? {
         Some(project) => Ok(project.name.to_string()),

@@ -29,11 +29,8 @@ pub(super) fn read(
 ) -> Result<(ServiceSpec, BTreeMap<VolumeName, VolumeSpec>), Error> {
     let mounts: Vec<Value> = settings.mount.iter().map(|text| mount(text)).collect::<Result<_, _>>()?;
     let short: Vec<String> = settings.volume.iter().map(|text| as_named(text)).collect();
-    let short_sources = short.iter().filter_map(|text| Some(text.split_once(':')?.0));
-    let sources =
-        short_sources.chain(mounts.iter().filter(|it| it["type"] == "volume").filter_map(|it| it["source"].as_str()));
-    let volumes = sources.filter(|name| !name.starts_with(['/', '.', '~']) && !name.is_empty());
-    let volumes: Map<_, _> = volumes.map(|name| (name.to_owned(), json!({"name": name}))).collect();
+    let volumes: Map<_, _> =
+        volume_names(settings)?.into_iter().map(|name| (name.clone(), json!({"name": name}))).collect();
     let (network, networks) = network(settings)?;
     let mounts = short.iter().map(|text| json!(text)).chain(mounts).collect();
 
@@ -78,6 +75,22 @@ pub(super) fn read(
         }
     }
     Ok((service, stack.volumes))
+}
+
+/// The named volumes of `--volume` and `--mount`.
+pub(in crate::commands) fn volume_names(settings: &Settings) -> Result<Vec<String>, Error> {
+    let mut names = Vec::new();
+    for text in &settings.volume {
+        names.extend(as_named(text).split_once(':').map(|(source, _)| source.to_owned()));
+    }
+    for text in &settings.mount {
+        let fields = mount(text)?;
+        if fields["type"] == "volume" {
+            names.extend(fields["source"].as_str().map(str::to_owned));
+        }
+    }
+    names.retain(|name| !name.starts_with(['/', '.', '~']) && !name.is_empty());
+    Ok(names)
 }
 
 /// Adds [`ANONYMOUS`] to a text that begins with the name of a plain container's anonymous volume.

@@ -78,6 +78,9 @@ fn no_command_changes_another_user_s_stack_without_a_question() {
         "volume revert app_data",
         "volume snapshot app_data",
         "rollback --data",
+        "rollback app/",
+        "run --rm -v app_data:/data roster-hello true",
+        "create --mount type=volume,source=app_data,target=/data roster-hello",
     ] {
         assert_eq!(answer("ben", line, "last applied by ann", b"\n"), Some(1), "{line}");
     }
