@@ -32,6 +32,9 @@ pub(super) async fn run(args: System, options: &ConnectOptions) -> Result<Outcom
             format!("the stopped containers {}", plain::names(&stopped))
         },
     );
+    if all_images {
+        library::warn_of_local_images(&[], options).await?;
+    }
     confirm_prune(&sure, &question)?;
     plain::prune(&transport, &stopped).await?;
     prune_networks(&transport).await?;

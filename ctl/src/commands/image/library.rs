@@ -124,8 +124,8 @@ pub(super) async fn save(
     files::save(archive, |piece| piece.data, output).await
 }
 
-/// Unlike the other prunes, this one needs no `--force` in a script, because earlier releases did not.
-pub(super) async fn confirm_prune_all(nodes: &[String], force: bool, options: &ConnectOptions) -> Result<(), Error> {
+/// Lists the images that a prune with `--all` would remove for good.
+pub(in crate::commands) async fn warn_of_local_images(nodes: &[String], options: &ConnectOptions) -> Result<(), Error> {
     match roster_client::library(options).await?.plan_prune(wire::PlanPruneRequest { nodes: nodes.to_vec() }).await {
         Ok(plan) if plan.get_ref().local_tags.is_empty() => {}
         Ok(plan) => notice::warn(&format!(
@@ -138,6 +138,12 @@ pub(super) async fn confirm_prune_all(nodes: &[String], force: bool, options: &C
             notice::warn(&format!("cannot tell which images no registry has: {error}"));
         }
     }
+    Ok(())
+}
+
+/// Unlike the other prunes, this one needs no `--force` in a script, because earlier releases did not.
+pub(super) async fn confirm_prune_all(nodes: &[String], force: bool, options: &ConnectOptions) -> Result<(), Error> {
+    warn_of_local_images(nodes, options).await?;
     if force || !terminal::is_attended() || !terminal::is_in_foreground(std::io::stdin()) {
         return Ok(());
     }
