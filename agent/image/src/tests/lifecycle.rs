@@ -310,7 +310,9 @@ async fn an_image_named_by_digest_is_found_by_it() {
     fixture.store.load(&layout.add(named(descriptor, "hello")).finish()[..]).await.unwrap();
     let found = fixture.store.resolve(&format!("hello@{digest}")).await.unwrap().unwrap();
     assert_eq!((found.id, found.names), (source.id(), vec!["hello:latest".to_owned()]));
-    assert!(fixture.store.resolve(&format!("hello@{}", source.id())).await.unwrap().is_none());
+    // A service is pinned to a loaded image by its ID.
+    assert_eq!(fixture.store.resolve(&format!("hello@{}", source.id())).await.unwrap().unwrap().id, source.id());
+    assert!(fixture.store.resolve(&format!("hello@sha256:{:064}", 0)).await.unwrap().is_none());
 }
 
 #[tokio::test]
