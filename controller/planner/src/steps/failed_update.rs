@@ -73,7 +73,9 @@ fn wake_at_readiness_timeout(draft: &mut Draft, service: &Service) {
 /// The update's failure, if it has left no replica up and the earlier version can run again.
 fn cause_of_outage(draft: &mut Draft, service: &Service, wanted: &DesiredSlots) -> Option<Cause> {
     let (state, clock) = (&draft.state, &draft.clock);
-    if state.tasks_of(&service.id).any(|task| task.desired == Desired::Run && state.is_up(task))
+    if state
+        .tasks_of(&service.id)
+        .any(|task| task.desired == Desired::Run && state.is_up(task) && wanted.contains(&task.slot))
         || !state.tasks_of(&service.id).any(|task| task.past.can_fall_back)
         || !state.controllers_support(FALLBACK)
     {

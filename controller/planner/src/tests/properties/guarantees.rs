@@ -86,6 +86,13 @@ fn the_guarantees_hold_without_spare_replicas() {
 }
 
 #[test]
+fn the_guarantees_hold_when_the_last_working_replica_loses_its_slot() {
+    let update = (Action::Apply { service: "exporter", app: App::NeverListens, policy: Policy::Default }, 20);
+    let drain = Action::Node("a", NodeAction::Set(Availability::Drain));
+    play(&[(drain, 0), update, update, (Action::ArmVariants(false), 0)]);
+}
+
+#[test]
 fn a_single_replica_serves_again_after_each_failed_update() {
     for app in [App::NeverStarts, App::ExitsAtOnce, App::NeverListens, App::NeverHealthy] {
         let mut simulation = Simulation::new();
