@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use roster_controller_core::state::{
-    MovePhase,
+    CopyReason, MovePhase,
     command::{Command, Outcome},
     preparation::PreparationFailure,
 };
@@ -74,7 +74,8 @@ impl Simulation {
         let moves: Vec<_> = self.world.state.volume_moves.values().filter(|it| it.is_active()).cloned().collect();
         for moved in moves {
             let volume = moved.volumes.keys().next().unwrap();
-            let can_copy = !self.hosts.off.contains(&moved.from) && !self.hosts.off.contains(&moved.to);
+            let has_source = moved.reason == CopyReason::Abandoned || !self.hosts.off.contains(&moved.from);
+            let can_copy = has_source && !self.hosts.off.contains(&moved.to);
             let group = VolumeGroup::of(&self.world.state, volume);
             let waits =
                 moved.phase == MovePhase::Copying && group.is_ok_and(|it| it.waits_for(&self.world.clock).is_some());
