@@ -288,6 +288,9 @@ fn pruning_all_images_lists_the_only_copies_and_asks() {
     asked.type_in(b"\n");
     assert_eq!(asked.rctl.code(), Some(1));
 
+    let unconfirmed = project.rctl("system prune -a");
+    assert!(unconfirmed.code == 1 && unconfirmed.stderr.contains("pulled again: grader:1"), "{unconfirmed:?}");
+
     let script = project.rctl("image prune -a");
     assert!(script.code == 0 && script.stderr.contains("pulled again: grader:1"), "{script:?}");
     assert!(!project.ok("image ls").contains("grader"));
