@@ -231,8 +231,10 @@ fn a_replica_never_starts_without_its_volume_and_abandoned_data_stays_away() {
     assert!(!volumes.join("shop_data").exists());
     test_cluster.ok(&["volume", "import", "shop_data", &archive]);
     until_says(&test_cluster, &["ps"], "waits for the data of volume _shop_db.1_");
-    let anonymous = test_cluster.ok(&["volume", "ls", "-q", "-f", "name=_shop_db.1_"]);
-    test_cluster.ok(&["volume", "rm", "--force", anonymous.trim()]);
+    let advice = test_cluster.ok(&["why", "db"]);
+    let anonymous =
+        advice.split('`').find_map(|command| command.strip_prefix("rctl volume rm --force ")).expect(&advice);
+    test_cluster.ok(&["volume", "rm", "--force", anonymous]);
     until_starts(&test_cluster, 2);
 
     // The volume is force-removed while the host is down.
