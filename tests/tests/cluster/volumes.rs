@@ -243,11 +243,12 @@ fn a_replica_never_starts_without_its_volume_and_abandoned_data_stays_away() {
     test_cluster.ok(&["volume", "rm", "--force", "shop_data"]);
     test_cluster.start("h3");
     until_starts(&test_cluster, 1);
+    until_says(&test_cluster, &["volume", "ls"], "abandoned on its node");
     let listed = test_cluster.json(&["volume", "ls", "-o", "json", "-f", "name=abandoned"]);
-    assert_eq!((listed.len(), &listed[0]["unknown_on"][0]), (1, &"h3".into()), "{listed:?}");
+    assert_eq!((listed.len(), &listed[0]["nodes"][0]), (1, &"h3".into()), "{listed:?}");
     let abandoned = listed[0]["name"].as_str().expect("a name");
 
-    // A volume that the cluster has no record of is not pruned, and a service that names it is placed on its node.
+    // The abandoned data is not pruned, and a service that names it is placed on its node.
     test_cluster.ok(&["rm", "--volumes", "shop"]);
     test_cluster.ok(&["volume", "prune", "--all", "--yes"]);
     let plan = test_cluster.apply(&spec("").replace("{labels: {keep: forever}}", &format!("{{name: {abandoned}}}")));
