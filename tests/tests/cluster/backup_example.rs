@@ -149,7 +149,7 @@ fn a_database_is_restored_after_its_host_is_lost() {
 
     let manual = fs::read_to_string(repository().join("docs/recipes.md")).unwrap().replace("vm2", "h2");
     let (_, section) = manual.split_once("host is lost\n").unwrap();
-    for command in section.lines().filter_map(|line| line.strip_prefix("rctl ")) {
+    for command in section.lines().take_while(|line| *line != "```").filter_map(|line| line.strip_prefix("rctl ")) {
         cluster.ok(&command.split_whitespace().take_while(|word| *word != "#").collect::<Vec<_>>());
     }
     assert_eq!(sql(&cluster, "SELECT count(*) FROM orders"), "1000");
