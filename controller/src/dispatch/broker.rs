@@ -142,7 +142,11 @@ impl Needs {
             wire::request::Request::Build(_) => Self::AnyImage,
             wire::request::Request::ImagePull(pull) if !pull.image.is_empty() => Self::Images(vec![pull.image.clone()]),
             wire::request::Request::Volume(wire::VolumeRequest {
-                request: Some(wire::volume_request::Request::Receive(order)),
+                request:
+                    Some(
+                        wire::volume_request::Request::Receive(order)
+                        | wire::volume_request::Request::Send(wire::SendVolumes { local: Some(order), .. }),
+                    ),
             }) => Self::Images(order.images.clone()),
             wire::request::Request::Prepare(assignment) => assignment
                 .spec

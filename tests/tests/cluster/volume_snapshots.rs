@@ -248,3 +248,20 @@ fn a_damaged_snapshot_does_not_replace_the_data() {
     }
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn the_node_with_the_snapshot_fetches_an_image_that_no_registry_has() {
+    let cluster = TestCluster::up_with_short_heartbeat(4, 1);
+    cluster.ok(&["image", "rm", "--node", "h3", "roster-hello"]);
+    apply_on_h2(&cluster, &spec(""));
+    cluster.ok(&["node", "drain", "h1", "h4"]);
+    write(&cluster, "saved");
+    assert_eq!(owner(&cluster, &snapshot(&cluster)), "h3");
+    cluster.kill("h2");
+    cluster.until_nodes("Down", &["h2"]);
+    cluster.ok(&["node", "fence", "h2"]);
+    cluster.ok(&["volume", "revert", VOLUME, "--yes"]);
+    assert_has(&cluster, "saved");
+    cluster.down();
+}
