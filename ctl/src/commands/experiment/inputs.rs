@@ -134,7 +134,7 @@ pub(super) fn unchecked(cells: &Cells) -> Option<String> {
     })
 }
 
-/// Refuses a run if an image that was loaded or built by hand, which each run pins anew, has been replaced.
+/// Refuses a run if an image that was loaded or built by hand, which each run pins again, has been replaced.
 pub(super) async fn check_images(input: &Input, stack: &StackSpec, options: &ConnectOptions) -> Result<(), Error> {
     for (image, recorded) in &input.images {
         if stack.services.values().any(|service| service.task.image == *image)
