@@ -65,7 +65,8 @@ async function applyAndViews() {
   await visit("services/shop/web", "Healthy", /Memory\s+[\d.]+ [KM]iB/);
   await visit("services/shop/web/logs", "web.1 serves on port 8080", "web.4 serves on port 8080");
   await visit("services/shop/web/events", "shop/web is created");
-  await visit("services/shop/web/spec", "x-canary: 1");
+  await visit("services/shop/web/spec", "x-canary: 1", "shop_default");
+  assert.doesNotMatch(await page.locator(".spec").innerText(), /network_mode/);
   await visit("replicas/shop/web.1", "Why on this node", "healthy");
   await visit("nodes", "Leader", "Reserved memory");
   await visit("nodes/h2", "db.1", "Kernel");

@@ -2,7 +2,7 @@
 
 use roster_model::{
     report::{LastRun, RunState, Runs, ServiceView},
-    spec::{Mode, before_port},
+    spec::{Mode, NetworkMode, ServiceSpec, before_port},
     to_compose,
 };
 use serde::Serialize;
@@ -96,9 +96,18 @@ impl ServiceInfo {
                 why: view.scaled.as_ref().map(|scaled| scaled.why.clone()),
                 unmeasured: view.unmeasured.clone(),
             }),
-            spec: with_spec.then(|| to_compose::service(&view.spec)),
+            spec: with_spec.then(|| spec_document(&view.spec)),
         }
     }
+}
+
+/// Unlike a Compose file, this has `network_mode` next to `networks`, because scripts may read that released field.
+fn spec_document(spec: &ServiceSpec) -> serde_json::Value {
+    let mut document = to_compose::service(spec);
+    if spec.task.network == NetworkMode::Bridge {
+        document["network_mode"] = "bridge".into();
+    }
+    document
 }
 
 #[derive(Debug, Serialize)]

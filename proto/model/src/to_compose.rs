@@ -63,10 +63,8 @@ pub fn file<'a>(
     let mut files: BTreeMap<&str, BTreeSet<&FileName>> = BTreeMap::new();
     let mut declared = Map::new();
     for (name, spec) in services {
-        let mut entry = service::map(spec).document;
+        let entry = service::map(spec).document;
         for connection in &spec.task.networks {
-            // Compose does not allow both `networks` and `network_mode`.
-            entry.remove("network_mode");
             let name = connection.network.as_str();
             let declared = own_networks.get(&connection.network).map_or_else(
                 || external(name),

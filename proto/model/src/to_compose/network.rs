@@ -35,6 +35,8 @@ pub(super) fn map(spec: &NetworkSpec) -> Mapping {
 
 pub(super) fn put_connections(out: &mut Mapping, mode: &NetworkMode, connections: &[Connection]) {
     match mode {
+        // In Compose, `network_mode: bridge` means that the service is on no network.
+        NetworkMode::Bridge if !connections.is_empty() => {}
         // A plan does not list the default mode.
         NetworkMode::Bridge => out.put_document("network_mode", "bridge"),
         NetworkMode::Host => out.put("network_mode", "host"),
