@@ -13,7 +13,9 @@ use roster_tests::{
     cluster::repository,
     experiment::{Results, number},
     lab::{Place, cluster::programs, run},
-    leftovers, wait,
+    leftovers,
+    ui::Server,
+    wait,
 };
 
 use crate::walkthrough::{self, Shell, Step};
@@ -38,6 +40,15 @@ impl TutorialLab {
             visits += 1;
             if replicas.len() == 3 { Ok(visits) } else { Err(replicas.clone()) }
         })
+    }
+
+    /// `rctl ui` runs until it is interrupted. Its page must load outside the lab's network, where the browser is.
+    fn check_web_page(&self, command: &str) {
+        let mut server = Server::start(self.command(repository().join("deploy/lab")).args(command.split(' ')));
+        let url = server.line();
+        assert!(url.starts_with("http://127.0.0.1:") && url.contains("/#token="), "{url}");
+        let page = run(self.command("curl").args(["-fsS", url.as_str()])).unwrap();
+        assert!(page.contains("<title>Roster"), "{page}");
     }
 }
 
@@ -92,6 +103,10 @@ fn the_application_counts_every_visit_and_scales() {
 
     let page = read("docs/tutorial.md");
     for step in walkthrough::steps(&page) {
+        if step.command.starts_with("rctl ui") {
+            lab.check_web_page(&step.command);
+            continue;
+        }
         // Only status commands are repeated, so that a failed request or apply fails the test.
         let output = if ["rctl node ls", "rctl ps", "rctl why db"].contains(&step.command.as_str()) {
             shell.repeat_until_shown(&step)
