@@ -64,7 +64,7 @@ impl Screen {
         if self.drawn > 0 {
             // ECMA-48: cursor up by lines, then erase to the end of the screen. A write error means that the terminal
             // is gone.
-            _ = write!(io::stderr(), "\x1b[{}A\x1b[J", self.drawn);
+            _ = write!(io::stderr(), "\r\x1b[{}A\x1b[J", self.drawn);
             self.drawn = 0;
         }
     }

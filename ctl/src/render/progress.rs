@@ -99,8 +99,9 @@ impl Progress {
     /// Erases the block from the screen.
     pub fn erase(&mut self) -> io::Result<()> {
         if self.drawn > 0 {
+            // The carriage return is needed after the terminal has echoed input, such as `^C`.
             // ECMA-48: cursor up by lines, then erase to the end of the screen.
-            write!(io::stderr(), "\x1b[{}A\x1b[J", self.drawn)?;
+            write!(io::stderr(), "\r\x1b[{}A\x1b[J", self.drawn)?;
             self.drawn = 0;
         }
         Ok(())

@@ -219,3 +219,23 @@ fn a_build_shows_progress_and_leaves_only_its_final_lines() {
     assert!(parts.last().is_some_and(|last| last.contains("built slow") && !last.contains("distributing")), "{shown}");
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn ctrl_c_erases_the_whole_progress_line_of_an_apply() {
+    let cluster = Cluster::start();
+    let spec = cluster.spec(
+        "name: slow
+services: {web: {image: roster-hello, init: true, healthcheck: {test: 'false', start_period: 1h}}}",
+    );
+    let mut terminal = Terminal::start(cluster.rctl_command(&["apply", &spec.to_string_lossy()]), 24, 80);
+    terminal.until("\x1b[J");
+    terminal.type_in(b"\x03");
+    terminal.until("Stopped waiting");
+    // The echo of Ctrl-C moves the cursor, so it must return to the first column before it moves up.
+    let shown = terminal.shown();
+    let (before_erase, _) = shown.rsplit_once("A\x1b[J").expect("the progress was erased");
+    assert!(before_erase.trim_end_matches(char::is_numeric).ends_with("\r\x1b["), "{shown:?}");
+    cluster.ok(&["rm", "slow"]);
+    cluster.down();
+}
