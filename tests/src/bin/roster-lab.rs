@@ -17,6 +17,10 @@ use roster_tests::{
     },
 };
 
+/// Passes on the variables of rctl's completion script, and does not prompt for a password during a completion.
+const SUDO_WITH_COMPLETION: &str = "sudo ${ROSTER_COMPLETE:+-n} \
+    --preserve-env=ROSTER_COMPLETE,_CLAP_IFS,_CLAP_COMPLETE_INDEX,_CLAP_COMPLETE_COMP_TYPE,_CLAP_COMPLETE_SPACE ";
+
 const AFTER_HELP: &str = "\
 Examples:
   deploy/lab up                     three controllers and two more hosts
@@ -237,7 +241,9 @@ fn begin(arguments: Arguments) -> Result<()> {
         Verb::Env => {
             // A shell function, because a lab's virtual machines are not on this machine's network.
             let program = lab.place.bin.join("roster-lab");
-            println!("rctl() {{ {}'{}' --name '{}' rctl \"$@\"; }}", sudo(), program.display(), lab.place.name);
+            let sudo = if sudo().is_empty() { "" } else { SUDO_WITH_COMPLETION };
+            // A completion request begins with `--`. The parser removes the first `--`, so the function adds one.
+            println!("rctl() {{ {sudo}'{}' --name '{}' rctl -- \"$@\"; }}", program.display(), lab.place.name);
             Ok(())
         }
     }

@@ -283,6 +283,25 @@ fn the_script_refuses_what_is_wrong() {
 
 #[test]
 #[ignore = "needs root"]
+fn the_shell_function_of_env_supports_completion() {
+    let name = format!("e{}", roster_util::testing::unique_id());
+    let script = r#"
+        trap '"$0" down >&2' EXIT
+        "$0" up 1 >&2
+        eval "$("$0" env)"
+        eval "$(rctl completion bash)"
+        COMP_WORDS=(rctl rollb) COMP_CWORD=1
+        _clap_complete_rctl rctl rollb
+        echo "${COMPREPLY[@]}"
+    "#;
+    let mut bash = Command::new("bash");
+    bash.args(["-c", script]).arg(bin("roster-lab")).env("ROSTER_LAB", name);
+    let output = bash.env_remove("SUDO_USER").output().expect("bash starts");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "rollback\n", "{output:?}");
+}
+
+#[test]
+#[ignore = "needs root"]
 fn rctl_with_credentials_connects_inside_the_lab() {
     let cluster = TestCluster::up(1, 1);
     let file = cluster.spec_file().with_file_name("ben.json").to_string_lossy().into_owned();
