@@ -227,7 +227,7 @@ Examples:
   rctl ps hello                        one stack
   rctl ps web                          one service
   rctl ps -a web                       also tasks that exited and were replaced
-  rctl ps -o wide                      more columns
+  rctl ps -o wide                      also PIDs, addresses and published ports
   rctl ps --filter state=running -q    only the ids of running tasks
   rctl ps -o json                      for scripts")]
     Ps(Ps),

@@ -38,8 +38,9 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOp
         })
         .await?;
     let mut tasks: Vec<Task> = all(answer.tasks)?;
+    let services = if args.listing.is_for_people() { matching_services(client, filter).await? } else { Vec::new() };
     let preparations =
-        if args.listing.is_for_people() { preparations(client, filter, &mut tasks).await? } else { Vec::new() };
+        if args.listing.is_for_people() { preparations(client, &services, &mut tasks).await } else { Vec::new() };
     note_if_empty(&args.listing, &tasks, "no tasks; `rctl services` shows how many are wanted");
     let node_problems =
         if args.listing.is_for_people() { problems_behind(client, &tasks).await } else { String::new() };
@@ -49,7 +50,7 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOp
         &args.listing,
         tasks,
         |task| TaskView::from(task),
-        |tasks, wide| with_users(list::tasks(tasks, wide, now()), &users),
+        |tasks, wide| with_users(list::tasks(tasks, &services, wide, now()), &users),
     )?;
     if args.listing.is_for_people() {
         anstream::eprint!("{node_problems}");
@@ -75,18 +76,18 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOp
     Ok(Outcome::Done)
 }
 
+async fn matching_services(client: &Client, filter: wire::Filter) -> Result<Vec<ServiceView>, Error> {
+    match roster_client::services(client, wire::ListServicesRequest { filter: Some(filter), containers: true }).await {
+        // The target was removed after its tasks were listed.
+        Err(status) if status.code() == tonic::Code::NotFound => Ok(Vec::new()),
+        listed => Ok(all(listed?.services)?),
+    }
+}
+
 /// Lines about downloads, data, and updates that have failed before they had a task. A task whose image is arriving
 /// loses the error of an earlier attempt.
-async fn preparations(client: &Client, filter: wire::Filter, tasks: &mut [Task]) -> Result<Vec<String>, Error> {
-    let services: Vec<ServiceView> =
-        match roster_client::services(client, wire::ListServicesRequest { filter: Some(filter), containers: true })
-            .await
-        {
-            // It was removed just now.
-            Err(status) if status.code() == tonic::Code::NotFound => Vec::new(),
-            listed => all(listed?.services)?,
-        };
-    let downloads = diagnosis::service_downloads(client, &services, tasks).await;
+async fn preparations(client: &Client, services: &[ServiceView], tasks: &mut [Task]) -> Vec<String> {
+    let downloads = diagnosis::service_downloads(client, services, tasks).await;
     for task in tasks.iter_mut().filter(|task| task.status.state == TaskState::Preparing) {
         if let (Some(Cause::ImageUnavailable { image, .. }), Some(node)) = (&task.status.cause, &task.node)
             && downloads.iter().any(|download| {
@@ -101,12 +102,12 @@ async fn preparations(client: &Client, filter: wire::Filter, tasks: &mut [Task])
     let failed =
         services.iter().filter(|view| view.assessment.problem == Some(Problem::UpdateFailed) && view.updated == 0);
     let data_warnings = services.iter().flat_map(|view| &view.assessment.data_warnings).collect_set();
-    Ok(downloads
+    downloads
         .iter()
         .map(render::diagnosis::download)
         .chain(failed.map(|view| clean(&list::service_line(view, &[]))))
         .chain(data_warnings.into_iter().map(|warning| notice::warning(warning)))
-        .collect())
+        .collect()
 }
 
 pub(super) async fn services(args: Services, client: &mut Client) -> Result<Outcome, Error> {

@@ -56,7 +56,7 @@ pub fn service(view: &ServiceView, tasks: &[Task], now: Timestamp) -> String {
     line(&mut out, "Version", format!("{} (tasks run spec {})", view.version, view.spec_version));
     task_spec(&mut out, &view.spec.task);
     out.push('\n');
-    out + &list::tasks(tasks, false, now).render()
+    out + &list::tasks(tasks, &[], false, now).render()
 }
 
 fn task_spec(out: &mut String, spec: &TaskSpec) {
@@ -112,7 +112,7 @@ pub fn task(task: &Task, history: &[Task], now: Timestamp) -> String {
     }
     if !history.is_empty() {
         out.push_str("\nEarlier tasks in this slot:\n");
-        out.push_str(&list::tasks(history, false, now).render());
+        out.push_str(&list::tasks(history, &[], false, now).render());
     }
     out
 }
@@ -150,5 +150,5 @@ pub fn node(node: &Node, load: node::Load, tasks: &[Task], now: Timestamp) -> St
         line(&mut out, "Label", format!("{key}={value}"));
     }
     out.push('\n');
-    out + &list::tasks(tasks, false, now).render()
+    out + &list::tasks(tasks, &[], false, now).render()
 }

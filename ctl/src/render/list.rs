@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anstyle::Style;
 use roster_model::{
     cause::Cause,
+    collect::CollectBTree,
     event::Severity,
     node::{Availability, Node, NodeState},
     report::{ImageInfo, RolloutHold, RunState, ServiceView, Subject},
@@ -105,9 +106,13 @@ pub fn restarts(task: &Task, now: Timestamp) -> String {
     format!("{}{}", task.total_restarts(), last.unwrap_or_default())
 }
 
-pub fn tasks(tasks: &[Task], wide: bool, now: Timestamp) -> Table {
+/// `services` supplies the published ports, which only the wide table shows.
+pub fn tasks(tasks: &[Task], services: &[ServiceView], wide: bool, now: Timestamp) -> Table {
+    let ports = services.iter().map(|view| (&view.id, service::ports(view).join(","))).collect_map();
     let mut table = if wide {
-        Table::new(["STACK", "TASK", "ID", "NODE", "STATE", "FOR", "RESTARTS", "PID", "ADDRESS", "SPEC", "REASON"])
+        Table::new([
+            "STACK", "TASK", "ID", "NODE", "STATE", "FOR", "RESTARTS", "PID", "ADDRESS", "SPEC", "PORTS", "REASON",
+        ])
     } else {
         Table::new(["STACK", "TASK", "ID", "NODE", "STATE", "FOR", "RESTARTS", "REASON"])
     };
@@ -134,6 +139,10 @@ pub fn tasks(tasks: &[Task], wide: bool, now: Timestamp) -> Table {
             cells.push(or_dash(task.status.pid.map(|pid| pid.to_string())));
             cells.push(or_dash(task.status.address.map(|address| address.to_string())));
             cells.push(task.spec_version.to_string().into());
+            cells.push(match ports.get(&task.service) {
+                Some(ports) if !ports.is_empty() && task.status.state == TaskState::Running => ports.as_str().into(),
+                _ => "-".into(),
+            });
         }
         cells.push(reason.into());
         table.row(cells);

@@ -152,8 +152,8 @@ fn plain(text: &str) -> String {
 
 #[test]
 fn tasks_and_why_they_do_not_run() {
-    insta::assert_snapshot!("tasks", plain(&list::tasks(&problem(), false, NOW).render()));
-    insta::assert_snapshot!("tasks_wide", plain(&list::tasks(&problem(), true, NOW).render()));
+    insta::assert_snapshot!("tasks", plain(&list::tasks(&problem(), &[service()], false, NOW).render()));
+    insta::assert_snapshot!("tasks_wide", plain(&list::tasks(&problem(), &[service()], true, NOW).render()));
 }
 
 #[test]
@@ -417,7 +417,7 @@ fn progress_fits_the_terminal_and_tells_what_is_not_up() {
 
 #[test]
 fn container_output_cannot_inject_escape_sequences() {
-    let table = list::tasks(&problem(), true, NOW).render();
+    let table = list::tasks(&problem(), &[service()], true, NOW).render();
     assert!(!plain(&table).contains('\u{1b}'));
     assert!(!table.contains("\u{1b}[2J"));
 }
