@@ -9,8 +9,8 @@ use crate::complete;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The page is served on loopback until Ctrl-C, with the rights of your role. Each printed address works once; the browser
-then stays signed in for as long as this command runs.
+The page is served on loopback until Ctrl-C, with the rights of your role. Each printed address
+works once; the browser then stays signed in for as long as this command runs.
 
 Examples:
   rctl ui
