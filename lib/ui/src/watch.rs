@@ -28,7 +28,7 @@ use crate::{
 enum Change {
     Services { key: String, value: Option<Box<Service>> },
     Tasks { key: String, value: Option<Box<Replica>> },
-    Nodes { key: String, value: Option<Box<NodeView>> },
+    Nodes { key: String, value: Option<Box<ClusterNode>> },
 }
 
 #[derive(Serialize)]
@@ -49,6 +49,14 @@ struct Replica {
     up: bool,
     /// The time of the next attempt, during a backoff.
     not_before: Option<String>,
+}
+
+#[derive(Serialize)]
+struct ClusterNode {
+    #[serde(flatten)]
+    view: NodeView,
+    /// The address that other hosts use. The first of `addresses` may be one that all VMs share behind NAT.
+    address: Option<String>,
 }
 
 /// The socket closes after an error. The page then keeps its data, says how old that is, and reconnects.
@@ -107,7 +115,12 @@ fn convert(change: inventory_change::Change) -> Result<Option<Change>> {
         }
         Wire::Node(node) => {
             let node = Node::try_from(*node)?;
-            Change::Nodes { key: node.id.to_string(), value: Some(NodeView::new(&node, Load::default()).into()) }
+            let view = NodeView::new(&node, Load::default());
+            let address = match node.description.tunnel {
+                Some(address) => Some(address.to_string()),
+                None => view.addresses.first().cloned(),
+            };
+            Change::Nodes { key: node.id.to_string(), value: Some(ClusterNode { view, address }.into()) }
         }
         Wire::RemovedService(key) => Change::Services { key, value: None },
         Wire::RemovedTask(key) => Change::Tasks { key, value: None },

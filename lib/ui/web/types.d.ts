@@ -29,6 +29,8 @@ interface ClusterNode {
   name: string; state: string; availability: string; maintenance_until?: string; since: string; addresses: string[];
   tasks: number; cpus: number; reserved_cpus: number; memory: number; reserved_memory: number;
   labels: Record<string, string>; agent_version: string; kernel: string; architecture: string; warnings: string[];
+  /** The address that other hosts use. Only in `state.nodes`. */
+  address?: string | null;
 }
 
 interface Fault { id: string; what: string; node: string; by: string; until: string; task?: string }

@@ -14,7 +14,7 @@ const nodeTable = ({ nodes }) =>
   table("nodes", nodes.filter((node) => matches(node.name, ...node.addresses)).sort((a, b) => byName(a.name, b.name)), {
     Node: (node) => nodeLink(node.name),
     State: (node) => [badge(nodeState(node)), node.warnings.length ? html` <span class="note">has warnings</span>` : ""],
-    Address: (node) => node.addresses[0],
+    Address: (node) => state.nodes.get(node.name)?.address,
     Replicas: (node) => node.tasks,
     CPU: (node) => nodeMeters(node.name)?.CPU ?? "–",
     Memory: (node) => nodeMeters(node.name)?.Memory ?? "–",

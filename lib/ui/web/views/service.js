@@ -9,7 +9,7 @@ import { imageName, serviceState, why } from "../format.js";
 import { log, logCommand } from "../logs.js";
 import { currentTasks, resource, serviceOf, state } from "../store.js";
 import { revisions } from "./revisions.js";
-import { attemptTable, progress, replicaTable } from "./services.js";
+import { attemptTable, portLinks, progress, replicaTable } from "./services.js";
 
 /** The controller scores every node for each replica to explain its placement. */
 const MAX_EXPLAINED = 100;
@@ -30,8 +30,8 @@ function buttons(id, service) {
   ];
 }
 
-/** @param {Service} service */
-function summary(service) {
+/** @param {string} id @param {Service} service */
+function summary(id, service) {
   const { updated, wanted, autoscale, runs, container, job } = service;
   return facts([
     ["Stack", !container && stackLink(service.stack)],
@@ -40,7 +40,7 @@ function summary(service) {
     ["Next run", runs?.next && age(runs.next)],
     ["Updated", updated < wanted && !job && !service.stopped && meter(updated, wanted, `${updated}/${wanted}`)],
     ["Image", imageName(service.image)],
-    ["Ports", service.ports.join(", ")],
+    ["Ports", service.ports.length && portLinks(id, service)],
     ["Autoscaling", autoscale && `${autoscale.min} to ${autoscale.max} replicas`],
     ["Status", service.waits],
     ["Data", service.data_warnings?.join("; ")],
@@ -73,7 +73,7 @@ export function service(id, tab, attempt) {
   const command = { logs: logCommand(name, attempt), revisions: `history ${stack}`, events: `events ${name}`, spec: `inspect ${name}` }[tab];
   return [
     heading(name, command ?? `why ${name}`, service && [badge(serviceState(service)), html`<div class="buttons">${buttons(id, service)}</div>`]),
-    service ? summary(service) : note("This service does not exist. If it was removed, its usage, logs and events may still be here."),
+    service ? summary(id, service) : note("This service does not exist. If it was removed, its usage, logs and events may still be here."),
     tabs(base, ["Status", "Logs", ...(service?.applied ? ["Revisions"] : []), "Events", ...(service ? ["Spec"] : [])], tab),
     content(),
   ];

@@ -1,14 +1,35 @@
 // The list of services and plain containers, and the tables of services and replicas that several views show.
 
 import { html, nothing } from "../vendor/lit-html.js";
-import { age, badge, commas, heading, meter, nodeLink, prose, replicaLink, section, serviceLink, table } from "../components.js";
+import { age, badge, heading, meter, nodeLink, prose, replicaLink, section, serviceLink, table } from "../components.js";
 import { imageName, serviceState, taskState, why } from "../format.js";
-import { byName, matches, replicaOf, state, titleOf } from "../store.js";
+import { byName, currentTasks, matches, replicaOf, serviceOf, state, titleOf } from "../store.js";
 
 /** How many replicas are up, or for a job how its runs went. @param {Service} service */
 export function progress({ up, wanted, finished, job, runs }) {
   if (runs) return runs.last ? html`last run ${runs.last.state}, ${age(runs.last.began)}` : "no run yet";
   return job ? meter(finished, wanted, `${finished}/${wanted} complete`) : meter(up, wanted, `${up}/${wanted}`);
+}
+
+/**
+ * UDP ports get no link, and neither do loopback ports, because the browser may be on another host.
+ * @param {string} port Such as `8080->80/tcp` or `10.0.0.1:8080->80/tcp`. @param {string} nodeAddress
+ */
+function portLink(port, nodeAddress) {
+  const [, bound = "0.0.0.0", published, target] = port.match(/^(?:(.+):)?(\d+)->(\d+)\/tcp$/) ?? [];
+  if (!published || bound.startsWith("127.") || bound === "[::1]") return port;
+  const nodeHost = nodeAddress.includes(":") ? `[${nodeAddress}]` : nodeAddress;
+  const host = ["0.0.0.0", "[::]"].includes(bound) ? nodeHost : bound;
+  const url = `${["443", "8443"].includes(target) ? "https" : "http"}://${host}:${published}/`;
+  return html`<a href=${url} title=${url} target="_blank" rel="noreferrer">${port}</a>`;
+}
+
+/** The links use the node of a replica that is up, because some ports are published only there. @param {string} id @param {Service} service */
+export function portLinks(id, { ports }) {
+  if (!ports.length) return "–";
+  const task = currentTasks().find((task) => task.up && serviceOf(task) === id);
+  const address = state.nodes.get(task?.node ?? "")?.address;
+  return html`<ul class="ports">${ports.map((port) => html`<li>${address ? portLink(port, address) : port}</li>`)}</ul>`;
 }
 
 /** @param {(service: Service) => boolean} isListed */
@@ -23,7 +44,7 @@ export const serviceTable = (isListed) =>
     Mode: ([, service]) => service.kind,
     Up: ([, service]) => progress(service),
     Image: ([, service]) => imageName(service.image),
-    Ports: ([, service]) => commas(service.ports),
+    Ports: ([id, service]) => portLinks(id, service),
     Changed: ([, service]) => age(service.updated_at),
   });
 
@@ -37,7 +58,7 @@ export function services() {
           Container: ([id]) => serviceLink(id),
           State: ([, service]) => badge(serviceState(service)),
           Image: ([, service]) => imageName(service.image),
-          Ports: ([, service]) => commas(service.ports),
+          Ports: ([id, service]) => portLinks(id, service),
           Changed: ([, service]) => age(service.updated_at),
         }))
       : nothing,
