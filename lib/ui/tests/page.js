@@ -68,7 +68,13 @@ async function applyAndViews() {
   await page.waitForFunction(() => document.querySelectorAll("tbody tr").length === 1);
 
   await visit("overview", "exited with code 3", "error: connection refused", /Next attempt in (?![12] s)/);
+  for (const path of ["services/shop/worker", "replicas/shop/worker.1", "stacks/shop"]) {
+    await visit(path);
+    await see("exited with code 3", ".heading + .problems");
+    await see("error: connection refused", ".heading + .problems");
+  }
   await visit("services/shop/web", "Healthy", /Memory\s+[\d.]+ [KM]iB/);
+  assert.equal(await page.locator(".problems").count(), 0);
   await visit("services/shop/web/logs", "web.1 serves on port 8080", "web.4 serves on port 8080");
   await visit("services/shop/web/events", "shop/web is created");
   await visit("services/shop/web/spec", "x-canary: 1", "shop_default");

@@ -2,16 +2,13 @@
 
 import { html, nothing } from "../vendor/lit-html.js";
 import { nodeMeters } from "../charts.js";
-import { age, badge, canaryTag, heading, nodeLink, note, replicaLink, section, serviceLink, withCode } from "../components.js";
+import { age, badge, canaryTag, heading, nodeLink, note, section, serviceLink } from "../components.js";
 import { eventTable, findEvents } from "../events.js";
-import { nodeState, plural, relative, serviceState, taskState, why } from "../format.js";
-import { plain } from "../logs.js";
+import { nodeState, plural, relative, serviceState, taskState } from "../format.js";
+import { MAX_LOGS, RECENT_SECONDS, lastError, problem, serviceProblem } from "../problems.js";
 import { byName, currentTasks, hasEnded, matches, replicaOf, resource, serviceOf, state, titleOf } from "../store.js";
 
 const MAX_PROBLEMS = 12;
-/** How many problems come with log lines, each of which takes a request. */
-const MAX_LOGS = 4;
-const RECENT_SECONDS = 24 * 3600;
 const MAX_RECENT = 10;
 /** With more nodes, their boxes show no usage, because that takes a request to each. */
 const MAX_MEASURED = 100;
@@ -19,37 +16,6 @@ const MAX_MEASURED = 100;
 const MAX_NAMED = 150;
 /** A node's box then shows this many of those, the ones that are not up first. */
 const MAX_GROUPS = 6;
-
-/** Explains a service whose replicas are all up at this moment. @param {string} id */
-function lastError(id) {
-  const event = findEvents({ last: RECENT_SECONDS, severity: "error" }).data?.events.find((event) => event.service === id);
-  return event ? html`<p>${age(event.at)}: ${withCode(event.text)}</p>` : nothing;
-}
-
-/** @param {Task} task */
-function lastLines(task) {
-  const failed = [task, state.tasks.get(task.replaces ?? "")].find((task) => task?.started);
-  /** @type {LogLine[] | undefined} */
-  const lines = failed && resource("last-lines", { task: failed.id }, 10_000).data;
-  return lines?.length ? html`<pre class="lines">${lines.map((line) => plain(line.text)).join("\n")}</pre>` : nothing;
-}
-
-/** @param {[Tone, string]} status @param {unknown} subject @param {unknown} text @param {unknown} [details] */
-const problem = (status, subject, text, details) => html`
-  <li class=${status[0]}><div>${badge(status)} <b>${subject}</b> <span>${withCode(text)}</span></div>${details}</li>`;
-
-/** @param {string} id @param {Service} service @param {Task[]} tasks @param {boolean} withLog */
-function serviceProblem(id, service, tasks, withLog) {
-  const waiting = tasks.filter((task) => !task.up && task.state !== "Complete");
-  const first = waiting.find((task) => task.cause);
-  const isAhead = first?.not_before && Date.parse(first.not_before) > Date.now();
-  const details = first
-    ? html`<p>${replicaLink(first)}: ${withCode(why(first.cause))}${waiting.length > 1 ? `; ${waiting.length - 1} more not up` : ""}
-        ${isAhead ? html` · <b>Next attempt ${relative(first.not_before ?? "")}</b>` : nothing}
-        ${first.total_restarts > 1 && !first.container ? html` · <a href="#/replicas/${replicaOf(first)}/logs/first-failure">First failure</a>` : nothing}</p>${withLog ? lastLines(first) : nothing}`
-    : service.waits ? html`<p>${withCode(service.waits)}</p>` : lastError(id);
-  return problem(serviceState(service), serviceLink(id), service.job ? "" : `${service.up} of ${service.wanted} up`, details);
-}
 
 function problems() {
   /** @type {Nodes | undefined} */
@@ -67,7 +33,7 @@ function problems() {
     ...unreachable.map(({ name }) => problem(["bad", "Unreachable"], html`<a href="#/nodes">controller ${name}</a>`, "")),
     ...nodes.filter((node) => nodeState(node)[0] === "bad").map((node) => problem(nodeState(node), nodeLink(node.name), html`its agent stopped responding ${age(node.since)}`)),
     ...services.map(([id, service], index) => serviceProblem(id, service, tasks.get(id) ?? [], index < MAX_LOGS)),
-    ...rolledBack.map(([id, service]) => problem(serviceState(service), serviceLink(id), "its last update was rolled back", lastError(id))),
+    ...rolledBack.map(([id, service]) => problem(serviceState(service), serviceLink(id), "its last update was rolled back", lastError(id, false))),
     ...[...state.services].flatMap(([id, service]) => (service.data_warnings ?? []).map((text) => problem(["busy", "Data"], serviceLink(id), text))),
     ...(listed?.faults ?? []).map((fault) => problem(["busy", "Fault"], html`<a href="#/faults">${fault.what}</a>`, `by ${fault.by}, ends ${relative(fault.until)}`)),
   ];

@@ -7,6 +7,7 @@ import { badge, canaryTag, facts, heading, nodeLink, note, section, serviceLink,
 import { eventBrowser } from "../events.js";
 import { taskState, why } from "../format.js";
 import { log, logCommand } from "../logs.js";
+import { causeBox, replicaCause } from "../problems.js";
 import { shell } from "../shell.js";
 import { replicaOf, resource, serviceOf, state, titleOf } from "../store.js";
 import { attemptTable } from "./services.js";
@@ -27,8 +28,8 @@ const buttons = (replica) => html`
     })}
   </div>`;
 
-/** @param {Task} task @param {Query} query */
-const summary = (task, query) =>
+/** @param {Task} task @param {Query} query @param {boolean} withCause */
+const summary = (task, query, withCause) =>
   facts([
     [task.container ? "Container" : "Service", serviceLink(serviceOf(task))],
     ["Node", task.node && nodeLink(task.node)],
@@ -36,7 +37,7 @@ const summary = (task, query) =>
     ["Health", task.health],
     ["Readiness", task.ready !== null && (task.ready ? "ready" : "not ready")],
     ["Restarts", task.total_restarts],
-    ["Why not up", why(task.cause)],
+    ["Why not up", withCause && why(task.cause)],
     ["Warning", task.data_warning ?? task.restart_warning],
     ["Why on this node", resource("choices", query).data?.[task.id]?.message],
   ]);
@@ -46,16 +47,20 @@ export function replica(name, tab, attempt) {
   const tasks = [...state.tasks.values()].filter((task) => replicaOf(task) === name).sort((a, b) => (a.created < b.created ? 1 : -1));
   const task = tasks.at(0);
   const [base, query, title] = [`#/replicas/${name}`, { task: name }, task ? titleOf(task) : name];
+  const showsFailure = !tab && task?.cause && taskState(task)[0] === "bad";
   const content = () => {
     if (tab === "logs") return log(base, query, attempt, { replicas: 1, cause: why(task?.cause ?? null), isContainer: task?.container });
     if (tab === "events") return eventBrowser(query);
     if (tab === "shell" && task) return shell(task, tasks.find((task) => task.state === "Failed"));
-    return [section("Usage", usage(query, task?.state === "Running")), task ? section("Last attempts", attemptTable("attempts", tasks)) : ""];
+    const charts = section("Usage", usage(query, task?.state === "Running"));
+    const attempts = task ? section("Last attempts", attemptTable("attempts", tasks)) : "";
+    return showsFailure ? [attempts, charts] : [charts, attempts];
   };
   const command = { logs: logCommand(title, attempt), events: `events ${title}`, shell: `exec -it ${title} sh` }[tab] ?? `why ${title}`;
   return [
     heading(title, command, task && [badge(taskState(task)), canaryTag(task), task.state === "Running" ? buttons(name) : ""]),
-    task ? summary(task, query) : note("This replica does not exist. If it was scaled away or removed, its usage, logs and events may still be here."),
+    showsFailure ? causeBox(replicaCause(task, 0, true)) : "",
+    task ? summary(task, query, !showsFailure) : note("This replica does not exist. If it was scaled away or removed, its usage, logs and events may still be here."),
     tabs(base, ["Status", "Logs", "Events", ...(task ? ["Shell"] : [])], tab),
     content(),
   ];

@@ -7,6 +7,7 @@ import { age, badge, facts, heading, loaded, meter, note, section, stackLink, ta
 import { eventBrowser } from "../events.js";
 import { imageName, serviceState, why } from "../format.js";
 import { log, logCommand } from "../logs.js";
+import { causeBox, serviceCause } from "../problems.js";
 import { currentTasks, resource, serviceOf, state } from "../store.js";
 import { revisions } from "./revisions.js";
 import { attemptTable, portLinks, progress, replicaTable } from "./services.js";
@@ -52,6 +53,7 @@ export function service(id, tab, attempt) {
   const service = state.services.get(id);
   const tasks = currentTasks().filter((task) => serviceOf(task) === id);
   const [base, query, [stack], name] = [`#/services/${id}`, { service: id }, id.split("/"), service?.name ?? id];
+  const isFailing = service && serviceState(service)[0] === "bad";
   const content = () => {
     switch (tab) {
       case "logs":
@@ -68,11 +70,13 @@ export function service(id, tab, attempt) {
     if (service.job || service.container) {
       return [section("Last runs", attemptTable("runs", [...state.tasks.values()].filter((task) => serviceOf(task) === id))), charts];
     }
-    return [charts, section("Replicas", replicaTable(tasks, tasks.length <= MAX_EXPLAINED ? resource("choices", query).data : undefined))];
+    const replicas = section("Replicas", replicaTable(tasks, tasks.length <= MAX_EXPLAINED ? resource("choices", query).data : undefined));
+    return isFailing || !service.up ? [replicas, charts] : [charts, replicas];
   };
   const command = { logs: logCommand(name, attempt), revisions: `history ${stack}`, events: `events ${name}`, spec: `inspect ${name}` }[tab];
   return [
     heading(name, command ?? `why ${name}`, service && [badge(serviceState(service)), html`<div class="buttons">${buttons(id, service)}</div>`]),
+    isFailing && !tab ? causeBox(serviceCause(id, service, tasks, true)) : nothing,
     service ? summary(id, service) : note("This service does not exist. If it was removed, its usage, logs and events may still be here."),
     tabs(base, ["Status", "Logs", ...(service?.applied ? ["Revisions"] : []), "Events", ...(service ? ["Spec"] : [])], tab),
     content(),

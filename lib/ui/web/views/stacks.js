@@ -7,7 +7,8 @@ import { badge, commas, heading, meter, note, prose, section, serviceLink, stack
 import { eventBrowser } from "../events.js";
 import { serviceState } from "../format.js";
 import { log, logCommand } from "../logs.js";
-import { byName, currentTasks, hasEnded, matches, resource, state } from "../store.js";
+import { MAX_LOGS, serviceProblem } from "../problems.js";
+import { byName, currentTasks, hasEnded, matches, resource, serviceOf, state } from "../store.js";
 import { revisions } from "./revisions.js";
 import { replicaTable, serviceTable } from "./services.js";
 
@@ -40,6 +41,15 @@ export function stacks() {
   ];
 }
 
+/** @param {Service[]} services @param {Task[]} tasks */
+function failingServices(services, tasks) {
+  const failing = services.filter((service) => serviceState(service)[0] === "bad");
+  if (!failing.length) return "";
+  const byService = Map.groupBy(tasks, serviceOf);
+  const items = failing.map((service, index) => serviceProblem(service.name, service, byService.get(service.name) ?? [], index < MAX_LOGS));
+  return html`<ul class="problems">${items}</ul>`;
+}
+
 /** @param {string} name @param {string} tab @param {string} attempt */
 export function stack(name, tab, attempt) {
   const services = byStack().get(name);
@@ -57,6 +67,7 @@ export function stack(name, tab, attempt) {
   const buttons = services && html`<div class="buttons">${lifecycleButtons(name, query, services.filter((service) => service.applied))}</div>`;
   return [
     heading(name, command, services && [badge(stackState(services)), replicasUp(services), buttons]),
+    services && !tab ? failingServices(services, tasks) : "",
     services ? "" : note("This stack does not exist. If it was removed, its usage, logs and events may still be here."),
     tabs(base, ["Status", "Logs", ...(services ? ["Revisions"] : []), "Events"], tab),
     content(),

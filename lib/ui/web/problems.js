@@ -1,0 +1,57 @@
+// Why a service or a replica is not up, with its last output.
+
+import { html, nothing } from "./vendor/lit-html.js";
+import { age, badge, replicaLink, serviceLink, withCode } from "./components.js";
+import { findEvents } from "./events.js";
+import { relative, serviceState, why } from "./format.js";
+import { plain } from "./logs.js";
+import { replicaOf, resource, state } from "./store.js";
+
+/** How many problems of a list come with log lines, each of which takes a request. */
+export const MAX_LOGS = 4;
+export const RECENT_SECONDS = 24 * 3600;
+
+/** Explains a service whose replicas are all up at this moment. @param {string} id @param {boolean} withLog */
+export function lastError(id, withLog) {
+  const event = findEvents({ last: RECENT_SECONDS, severity: "error" }).data?.events.find((event) => event.service === id);
+  if (!event) return nothing;
+  const task = state.tasks.get(event.task ?? "");
+  return html`<p>${age(event.at)}: ${withCode(event.text)}</p>${withLog && task ? lastLines(task) : nothing}`;
+}
+
+/** @param {Task} task */
+function lastLines(task) {
+  const failed = [task, state.tasks.get(task.replaces ?? "")].find((task) => task?.started);
+  /** @type {LogLine[] | undefined} */
+  const lines = failed && resource("last-lines", { task: failed.id }, 10_000).data;
+  return lines?.length ? html`<pre class="lines">${lines.map((line) => plain(line.text)).join("\n")}</pre>` : nothing;
+}
+
+/** @param {[Tone, string]} status @param {unknown} subject @param {unknown} text @param {unknown} [details] */
+export const problem = (status, subject, text, details) => html`
+  <li class=${status[0]}><div>${badge(status)} <b>${subject}</b> <span>${withCode(text)}</span></div>${details}</li>`;
+
+/** @param {Task} task @param {number} others How many other replicas are not up. @param {boolean} withLog */
+export function replicaCause(task, others, withLog) {
+  const isAhead = task.not_before && Date.parse(task.not_before) > Date.now();
+  return html`
+    <p>${replicaLink(task)}: ${withCode(why(task.cause))}${others ? `; ${others} more not up` : ""}
+      ${isAhead ? html` · <b>Next attempt ${relative(task.not_before ?? "")}</b>` : nothing}
+      ${task.total_restarts > 1 && !task.container ? html` · <a href="#/replicas/${replicaOf(task)}/logs/first-failure">First failure</a>` : nothing}</p>
+    ${withLog ? lastLines(task) : nothing}`;
+}
+
+/** @param {string} id @param {Service} service @param {Task[]} tasks @param {boolean} withLog */
+export function serviceCause(id, service, tasks, withLog) {
+  const waiting = tasks.filter((task) => !task.up && task.state !== "Complete");
+  const first = waiting.find((task) => task.cause);
+  if (first) return replicaCause(first, waiting.length - 1, withLog);
+  return service.waits ? html`<p>${withCode(service.waits)}</p>` : lastError(id, withLog);
+}
+
+/** @param {string} id @param {Service} service @param {Task[]} tasks @param {boolean} withLog */
+export const serviceProblem = (id, service, tasks, withLog) =>
+  problem(serviceState(service), serviceLink(id), service.job ? "" : `${service.up} of ${service.wanted} up`, serviceCause(id, service, tasks, withLog));
+
+/** The box that begins the page of a failing service or replica. @param {unknown} cause */
+export const causeBox = (cause) => (cause === nothing ? nothing : html`<ul class="problems"><li class="bad">${cause}</li></ul>`);
