@@ -206,7 +206,11 @@ async function jobsContainersAndRemoval() {
 services:
   web: {image: roster-hello, init: true, command: [sh, -c, "echo ERROR early; seq 1500; exec sleep inf"]}
   backup: {image: roster-hello, command: [echo, saved], x-schedule: "0 3 1 1 *"}
+  migrate: {image: roster-hello, command: ["true"], restart: "no"}
 `);
+  await go("stacks/blog");
+  await row("blog/migrate", "1/1 complete");
+  await see("1/1", ".heading");
   await go("services/blog/backup");
   await click("Run now");
   await confirm("rctl restart blog/backup");

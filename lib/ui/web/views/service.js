@@ -37,7 +37,7 @@ function summary(id, service) {
   return facts([
     ["Stack", !container && stackLink(service.stack)],
     ["Mode", container ? "plain container" : service.kind],
-    [runs ? "Runs" : job ? "Progress" : "Up", !container && progress(service)],
+    [runs ? "Runs" : job || service.state === "finished" ? "Progress" : "Up", !container && progress(service)],
     ["Next run", runs?.next && age(runs.next)],
     ["Updated", updated < wanted && !job && !service.stopped && meter(updated, wanted, `${updated}/${wanted}`)],
     ["Image", imageName(service.image)],

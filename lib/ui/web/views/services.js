@@ -5,10 +5,16 @@ import { age, badge, heading, meter, nodeLink, prose, replicaLink, section, serv
 import { imageName, serviceState, taskState, why } from "../format.js";
 import { byName, currentTasks, matches, replicaOf, serviceOf, state, titleOf } from "../store.js";
 
+/** Excludes replicas that have completed as intended, such as a migration with `restart: no`. @param {Service} service */
+export const expectedReplicas = ({ wanted, finished, converged }) => (converged ? Math.max(0, wanted - finished) : wanted);
+
 /** How many replicas are up, or for a job how its runs went. @param {Service} service */
-export function progress({ up, wanted, finished, job, runs }) {
+export function progress(service) {
+  const { up, wanted, finished, job, runs } = service;
   if (runs) return runs.last ? html`last run ${runs.last.state}, ${age(runs.last.began)}` : "no run yet";
-  return job ? meter(finished, wanted, `${finished}/${wanted} complete`) : meter(up, wanted, `${up}/${wanted}`);
+  const expected = expectedReplicas(service);
+  if (job || (finished && !expected)) return meter(finished, wanted, `${finished}/${wanted} complete`);
+  return meter(up, expected, `${up}/${expected}`);
 }
 
 /**

@@ -10,7 +10,7 @@ import { log, logCommand } from "../logs.js";
 import { MAX_LOGS, serviceProblem } from "../problems.js";
 import { byName, currentTasks, hasEnded, matches, resource, serviceOf, state } from "../store.js";
 import { revisions } from "./revisions.js";
-import { replicaTable, serviceTable } from "./services.js";
+import { expectedReplicas, replicaTable, serviceTable } from "./services.js";
 
 /** @type {Tone[]} */
 const WORST_FIRST = ["bad", "busy", "good", "off"];
@@ -22,8 +22,12 @@ const stackState = (services) => services.map(serviceState).sort(([a], [b]) => W
 
 /** @param {Service[]} services */
 function replicasUp(services) {
-  const sum = (/** @type {"up" | "wanted"} */ key) => services.reduce((total, service) => total + (service.job ? 0 : service[key]), 0);
-  return meter(sum("up"), sum("wanted"), `${sum("up")}/${sum("wanted")}`);
+  let [up, expected] = [0, 0];
+  for (const service of services.filter((service) => !service.job)) {
+    up += service.up;
+    expected += expectedReplicas(service);
+  }
+  return meter(up, expected, `${up}/${expected}`);
 }
 
 export function stacks() {
