@@ -295,6 +295,20 @@ async function dataWarning() {
   await page.evaluate(setWarning, undefined);
 }
 
+/** Replaces the node's samples with ones in which half of its CPUs are busy. */
+async function nodeCpu() {
+  await page.route(/\/stats\?/, async (route) => {
+    const json = await (await route.fetch()).json();
+    for (const sample of json.samples) sample.cpu = sample.at * 500 * sample.cpus;
+    await route.fulfill({ json });
+  });
+  await go("nodes");
+  await see("50 %", "[data-title=CPU]");
+  await go("nodes/h2");
+  await see("CPU 50 %", ".charts");
+  await page.unrouteAll({ behavior: "wait" });
+}
+
 async function outage() {
   await go("services");
   await ask("kill-controller");
@@ -325,4 +339,4 @@ async function rights() {
   assert.doesNotMatch(await ask("rctl", "ps", "api"), /api\.9/);
 }
 
-await run(applyAndViews, dataWarning, failuresAndShells, updates, nodesAndFaults, jobsContainersAndRemoval, markupAndFloods, outage, rights);
+await run(applyAndViews, nodeCpu, dataWarning, failuresAndShells, updates, nodesAndFaults, jobsContainersAndRemoval, markupAndFloods, outage, rights);

@@ -117,8 +117,12 @@ function split(points, step) {
   return lines.map((line) => (line.length > 1 ? line : [line[0], { ...line[0], at: line[0].at + step }]));
 }
 
-/** @param {Query} query @param {boolean} isRunning Whether there is anything to sample now. */
-export function usage(query, isRunning) {
+/**
+ * @param {Query} query
+ * @param {boolean} isRunning Whether there is anything to sample now.
+ * @param {number} [cpus] How many CPUs count as 100 %: one for containers, as in `docker stats`, and all for a node.
+ */
+export function usage(query, isRunning, cpus = 1) {
   const [from, to] = bounds();
   const live = isRunning && to > Date.now() ? sampler(query) : undefined;
   /** @type {{data: PastUsage | undefined, error: string}} */
@@ -141,7 +145,7 @@ export function usage(query, isRunning) {
   return html`
     ${toolbar(rangePicker(), marks.length ? legend : nothing)}
     <div class="charts">
-      ${chart("CPU", plot, "cpu", percent, 10)} ${chart("Memory", plot, "memory", bytes, 1 << 20)}
+      ${chart("CPU", plot, "cpu", (value) => percent(value / cpus), 10 * cpus)} ${chart("Memory", plot, "memory", bytes, 1 << 20)}
       ${chart("Network", plot, "network", rate, 1024)} ${chart("Disk", plot, "disk", rate, 1024)}
     </div>
     ${problems}`;

@@ -79,7 +79,7 @@ export function node(name) {
       ["Labels", Object.entries(node.labels).map((label) => label.join("=")).join(", ")],
     ]),
     node.warnings.map((warning) => html`<pre class="warning">${warning}</pre>`),
-    section("Usage", usage({ node: name }, node.state === "Ready")),
+    section("Usage", usage({ node: name }, node.state === "Ready", node.cpus || 1)),
     section("Replicas", replicaTable(currentTasks().filter((task) => task.node === name && !hasEnded(task)))),
     section("Events", eventBrowser({ node: name }, false)),
   ];
