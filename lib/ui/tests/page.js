@@ -123,6 +123,7 @@ async function updates() {
   await click("Scale");
   await page.getByRole("spinbutton", { name: "Replicas" }).fill("5");
   await see(/start shop\/api\.5 on h\d/, "dialog");
+  assert.deepEqual(await page.locator("button.danger").allInnerTexts(), ["Stop", "Remove"]);
   await audit("scale");
   assert.doesNotMatch(await ask("rctl", "ps", "api"), /api\.5/);
   await confirm("rctl scale shop/api=5");
@@ -251,6 +252,7 @@ services:
   await row("blog/web", "1/1");
   await click("Remove");
   await see(/stop\s+blog\/web\.1/, "dialog");
+  await see("Remove blog", "dialog .danger");
   await audit("remove");
   assert.match(await ask("rctl", "services"), /blog/);
   await confirm("rctl rm blog");

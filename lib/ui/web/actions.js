@@ -9,6 +9,8 @@ import { changed, mayWrite, state } from "./store.js";
 /** The number of replicas that a plan lists for each service. */
 const MAX_SLOTS = 50;
 const MAX_PLANS = 5;
+/** The actions that delete something or interrupt a service. Their buttons are red. */
+const DESTRUCTIVE = new Set(["remove", "stop", "kill", "freeze", "cut", "loss"]);
 
 /**
  * @typedef {object} Proposal
@@ -26,6 +28,9 @@ const element = () => /** @type {HTMLDialogElement} */ (document.querySelector("
 
 /** @param {Proposal} proposal */
 const specVersion = ({ action }) => state.services.get(`${action.service}`)?.spec_version;
+
+/** @param {Proposal} proposal */
+const buttonClass = ({ action }) => (DESTRUCTIVE.has(`${action.kind}`) ? "danger" : "");
 
 /** @param {Proposal} proposal @param {string} [error] */
 export async function propose(proposal, error) {
@@ -76,7 +81,7 @@ async function confirm(event) {
 
 /** A button, if the user may write. @param {string} label @param {Proposal} proposal */
 export const actionButton = (label, proposal) =>
-  mayWrite() ? html`<button @click=${() => propose(proposal)}>${label}</button>` : nothing;
+  mayWrite() ? html`<button class=${buttonClass(proposal)} @click=${() => propose(proposal)}>${label}</button>` : nothing;
 
 /**
  * Stop, start and remove.
@@ -152,7 +157,7 @@ function form(shown) {
       </div>
       <div class="buttons">
         <button type="button" ?disabled=${shown.isRunning} @click=${() => element().close()}>Cancel</button>
-        <button class="primary" ?disabled=${!shown.plan || shown.isRunning}>${shown.title}</button>
+        <button class="primary ${buttonClass(shown)}" ?disabled=${!shown.plan || shown.isRunning}>${shown.title}</button>
       </div>
     </form>`;
 }
