@@ -321,6 +321,17 @@ async function outage() {
   await page.locator(".outage").waitFor({ state: "detached" });
 }
 
+async function stackUsers() {
+  await open(await ask("ui-as-ann", "--write"));
+  await see("Overview");
+  await apply("name: notes\nservices: {web: {image: roster-hello, init: true}}");
+  await row("notes/web");
+  await go("stacks");
+  await see("ann", "tr:has-text('notes') [data-title=User]");
+  await audit("stack-users");
+  await ask("rctl", "rm", "notes");
+}
+
 async function rights() {
   const scale = () =>
     page.evaluate(async () => {
@@ -341,4 +352,4 @@ async function rights() {
   assert.doesNotMatch(await ask("rctl", "ps", "api"), /api\.9/);
 }
 
-await run(applyAndViews, nodeCpu, dataWarning, failuresAndShells, updates, nodesAndFaults, jobsContainersAndRemoval, markupAndFloods, outage, rights);
+await run(applyAndViews, nodeCpu, dataWarning, failuresAndShells, updates, nodesAndFaults, jobsContainersAndRemoval, markupAndFloods, outage, stackUsers, rights);

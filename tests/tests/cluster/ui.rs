@@ -25,6 +25,8 @@ fn every_view_and_action_works_in_a_browser() {
     cluster.ok(&["build", "-t", "with-volume", &context.path().to_string_lossy()]);
     let viewer = directory.path().join("viewer");
     cluster.ok(&["user", "add", "viewer", "--role", "viewer", "--out", &viewer.to_string_lossy()]);
+    let ann = directory.path().join("ann");
+    cluster.ok(&["user", "add", "ann", "--role", "operator", "--out", &ann.to_string_lossy()]);
 
     let (operator, mut servers) = (cluster.lab.operator().unwrap(), Vec::new());
     let passed = browse(&operator, &["page.js"], |words| {
@@ -41,6 +43,7 @@ fn every_view_and_action_works_in_a_browser() {
                 cluster.start_daemon("h1", Daemon::Controller);
                 return Value::Null;
             }
+            "ui-as-ann" => ui.arg("--credentials").arg(&ann),
             "ui-as-viewer" => ui.arg("--credentials").arg(&viewer),
             _ => ui.envs(cluster.lab.environment()),
         };
