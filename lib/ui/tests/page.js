@@ -208,9 +208,11 @@ services:
   web: {image: roster-hello, init: true, command: [sh, -c, "echo ERROR early; seq 1500; exec sleep inf"]}
   backup: {image: roster-hello, command: [echo, saved], x-schedule: "0 3 1 1 *"}
   migrate: {image: roster-hello, command: ["true"], restart: "no"}
+  import: {image: roster-hello, command: ["false"], deploy: {mode: replicated-job, restart_policy: {condition: none}}}
 `);
   await go("stacks/blog");
   await row("blog/migrate", "1/1 complete");
+  await row("blog/import", "Failed", "0/1 complete");
   await see("1/1", ".heading");
   await go("services/blog/backup");
   await click("Run now");

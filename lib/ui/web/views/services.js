@@ -13,7 +13,12 @@ export function progress(service) {
   const { up, wanted, finished, job, runs } = service;
   if (runs) return runs.last ? html`last run ${runs.last.state}, ${age(runs.last.began)}` : "no run yet";
   const expected = expectedReplicas(service);
-  if (job || (finished && !expected)) return meter(finished, wanted, `${finished}/${wanted} complete`);
+  if (job || (finished && !expected)) {
+    // `finished` also counts replicas that have failed and are not restarted.
+    const succeeded = currentTasks().filter((task) => task.state === "Complete" && task.stack === service.stack && task.service === service.service);
+    const complete = Math.min(finished, succeeded.length);
+    return meter(complete, wanted, `${complete}/${wanted} complete`);
+  }
   return meter(up, expected, `${up}/${expected}`);
 }
 
