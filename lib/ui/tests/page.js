@@ -88,7 +88,10 @@ async function applyAndViews() {
   await visit("stacks/shop/revisions", "Revision 1");
   await visit("volumes", "shop_data", "In use");
   await visit("networks", "shop_default");
-  await visit("images", "roster-hello");
+  const longName = "localhost/course/guestbook-database:2027.1";
+  await ask("rctl", "image", "tag", "with-volume", longName);
+  await visit("images", "roster-hello", longName);
+  assert.ok((await page.getByText(longName).boundingBox()).height < 30, "the name takes one line");
   await visit("experiments", "first/report.html");
   await page.getByRole("link", { name: "first/report.html" }).click();
   await page.frameLocator("iframe").getByText("A report").waitFor();

@@ -35,10 +35,10 @@ const networkTable = (networks) =>
 
 /** @param {StoredImage[]} copies One for each image and node. */
 function imageTable(copies) {
-  const names = (/** @type {StoredImage[]} */ same) => [...new Set(same.flatMap((image) => image.names.map(imageName)))].join(", ");
-  const images = [...Map.groupBy(copies, (image) => image.id).values()].filter((same) => matches(names(same), same[0].id));
-  return table("images", images.sort((a, b) => byName(names(a), names(b))), {
-    Image: (same) => prose(names(same) || "(no name)"),
+  const names = (/** @type {StoredImage[]} */ same) => [...new Set(same.flatMap((image) => image.names.map(imageName)))];
+  const images = [...Map.groupBy(copies, (image) => image.id).values()].filter((same) => matches(...names(same), same[0].id));
+  return table("images", images.sort((a, b) => byName(names(a).join(), names(b).join())), {
+    Image: (same) => (names(same).length ? html`<ul class="image-names">${names(same).map((name) => html`<li>${name}</li>`)}</ul>` : "(no name)"),
     ID: ([image]) => html`<code>${image.id.slice(7, 19)}</code>`,
     Size: ([image]) => bytes(image.size),
     Nodes: (same) => prose(commas(same.map((image) => nodeLink(image.node)))),

@@ -54,7 +54,7 @@ export const serviceTable = (isListed) =>
     State: ([, service]) => badge(serviceState(service)),
     Mode: ([, service]) => service.kind,
     Up: ([, service]) => progress(service),
-    Image: ([, service]) => imageName(service.image),
+    Image: ([, service]) => prose(imageName(service.image)),
     Ports: ([id, service]) => portLinks(id, service),
     Changed: ([, service]) => age(service.updated_at),
   });
@@ -68,7 +68,7 @@ export function services() {
       ? section("Plain containers", table("containers", containers, {
           Container: ([id]) => serviceLink(id),
           State: ([, service]) => badge(serviceState(service)),
-          Image: ([, service]) => imageName(service.image),
+          Image: ([, service]) => prose(imageName(service.image)),
           Ports: ([id, service]) => portLinks(id, service),
           Changed: ([, service]) => age(service.updated_at),
         }))
