@@ -316,6 +316,21 @@ async function nodeCpu() {
   await page.unrouteAll({ behavior: "wait" });
 }
 
+async function phoneMenu() {
+  const size = page.viewportSize();
+  await page.setViewportSize({ width: 400, height: 800 });
+  assert.ok((await page.locator("header").boundingBox()).height < 60, "the header takes one row");
+  const link = page.getByRole("link", { name: "Volumes" });
+  await click("Menu", "header");
+  await link.waitFor();
+  await audit("menu");
+  await page.setViewportSize({ width: 400, height: 800 });
+  await link.click();
+  await see("shop_data");
+  await link.waitFor({ state: "hidden" });
+  await page.setViewportSize(size);
+}
+
 async function outage() {
   await go("services");
   await ask("kill-controller");
@@ -357,4 +372,4 @@ async function rights() {
   assert.doesNotMatch(await ask("rctl", "ps", "api"), /api\.9/);
 }
 
-await run(applyAndViews, nodeCpu, dataWarning, failuresAndShells, updates, nodesAndFaults, jobsContainersAndRemoval, markupAndFloods, outage, stackUsers, rights);
+await run(applyAndViews, nodeCpu, phoneMenu, dataWarning, failuresAndShells, updates, nodesAndFaults, jobsContainersAndRemoval, markupAndFloods, outage, stackUsers, rights);

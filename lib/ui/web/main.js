@@ -84,6 +84,15 @@ function searched(event) {
 
 const searchField = () => /** @type {HTMLInputElement} */ (document.querySelector("[type=search]"));
 
+/** On a narrow screen, the navigation is hidden until the user opens it. */
+let isMenuOpen = false;
+
+/** @param {boolean} isOpen */
+function setMenuOpen(isOpen) {
+  isMenuOpen = isOpen;
+  changed();
+}
+
 function page() {
   const [first = "overview", ...path] = location.hash.split("/").slice(1).filter(Boolean);
   const name = FORMER_NAMES.get(first) ?? first;
@@ -93,7 +102,8 @@ function page() {
   return html`
     <header>
       <span class="brand"><img src="/icon.svg" alt="" />Roster <small>${state.session.context}</small></span>
-      <nav aria-label="Views">${MENU.map(link)}${mayWrite() ? link("Apply") : nothing}</nav>
+      <button class="menu" aria-expanded=${isMenuOpen} @click=${() => setMenuOpen(!isMenuOpen)}>Menu</button>
+      <nav aria-label="Views" @click=${() => setMenuOpen(false)}>${MENU.map(link)}${mayWrite() ? link("Apply") : nothing}</nav>
       ${mayWrite() || !state.version ? nothing : html`<small class="note">read-only</small>`}
       <input type="search" aria-label="Search this view" placeholder="Search  /" @input=${searched} />
     </header>
