@@ -77,6 +77,12 @@ export const loaded = ({ data, error }, view) => [
   data === undefined ? (error ? nothing : note("Loading…")) : view(data),
 ];
 
+/** On a narrow screen, a cell shows its column's title, and a blank cell is hidden. @param {string} title @param {unknown} content */
+function tableCell(title, content) {
+  const isBlank = content === undefined || content === nothing || content === "" || content === "–";
+  return html`<td data-title=${title} class=${isBlank ? "blank" : nothing}>${content}</td>`;
+}
+
 /**
  * @template T
  * @param {string} name What the rows are, in the plural.
@@ -90,8 +96,7 @@ export function table(name, rows, columns) {
     shown.count += PAGE;
     changed();
   };
-  // On a narrow screen, each cell shows its column's title.
-  const cells = (/** @type {T} */ row) => Object.entries(columns).map(([title, cell]) => html`<td data-title=${title}>${cell(row)}</td>`);
+  const cells = (/** @type {T} */ row) => Object.entries(columns).map(([title, cell]) => tableCell(title, cell(row)));
   return html`
     <div class="table" role="group" aria-label=${name} tabindex="0">
       <table>
