@@ -37,6 +37,7 @@ mod log_file;
 pub mod log_format;
 mod out_of_memory;
 mod process;
+mod process_limit;
 mod program_group;
 pub mod record;
 pub mod report;

@@ -35,6 +35,7 @@ use crate::{
     log_file::LogFile,
     out_of_memory,
     process::{detach_from_agent, pipe, report},
+    process_limit,
     record::{BundleDir, Running},
     report::StartReport,
     shared_namespaces::Shared,
@@ -269,6 +270,11 @@ fn supervise(
             watchers.settle()?;
         }
         log.finish(*stream);
+    }
+    if !matches!(status, sys::WaitStatus::Code(0))
+        && let Some(note) = process_limit::note(making.cgroup)
+    {
+        log.write(LogStream::Stderr, format!("[roster: {note}]\n").as_bytes(), clock::nanos());
     }
     watchers.settle()?;
     Ok((status, watchers))
