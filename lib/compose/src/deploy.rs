@@ -227,6 +227,10 @@ pub(super) fn memory(context: &mut Context<'_>, node: &Node, key: &str) -> Optio
 /// `-1` and `0` set no limit, so the node's default applies.
 pub(super) fn pids(context: &mut Context<'_>, node: &Node, key: &str) -> Option<u64> {
     if context.text(node, key)? == "-1" {
+        // Storing it would change the spec of a released file, and so restart its containers.
+        context
+            .warning(node.span, format!("`{key}: -1` keeps the node's default process limit"))
+            .help("for a higher limit, write a number");
         return None;
     }
     context.integer(node, key, 0..=MAX_PIDS).filter(|pids| *pids > 0)

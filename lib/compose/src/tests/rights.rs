@@ -95,7 +95,9 @@ fn limits_of_the_service_itself_are_those_of_deploy() {
     let deploy = "deploy: {resources: {limits: {cpus: 0.5, memory: 64m, pids: 10}, reservations: {memory: 32m}}}";
     assert_eq!(plain, resources(deploy));
     assert_eq!(plain, resources(&format!("mem_limit: 64m\n{deploy}")));
-    assert_eq!(resources("pids_limit: -1").limits.pids, None);
+    let (unlimited, warnings) = read_with("services: {web: {image: nginx, pids_limit: -1}}", &[]).unwrap();
+    assert_eq!(unlimited.services.values().next().unwrap().task.resources.limits.pids, None);
+    assert!(format!("{warnings:?}").contains("default process limit"), "{warnings:?}");
     assert_eq!(resources("storage_opt: {size: 1.5G}").limits.disk, Some(3 << 29));
     let controls = |text: &str| resources(text).controls;
     assert_eq!(controls("mem_limit: 64m\nmemswap_limit: 128m").memory_swap, Some(MemorySwap::Bytes(128 << 20)));
