@@ -22,8 +22,6 @@ use super::{
 };
 use crate::delivery::remove;
 
-/// A directory used within this period may still be needed by a running build.
-const RECENT: Duration = Duration::from_secs(60 * 60);
 const GONE: &str = "gone";
 /// Maximum number of files requested in one message.
 const MAX_FILES_PER_REQUEST: usize = 100_000;
@@ -83,23 +81,24 @@ fn unpack_into(dir: &Path, archive: impl Read) -> Result<(), BuildError> {
     unpacked.map_err(BuildError::Unpack)
 }
 
-/// Removes directories unused for longer than `longest`, and all but the newest `most`, but none used in the last hour.
-/// Each is renamed first, so that a partly removed one is never found. Several builds may call this concurrently.
-pub(super) fn tidy(kept: &Path, longest: Duration, most: usize) -> io::Result<()> {
+/// Removes directories unused for longer than `longest`, and all but the newest `most`, but none used since
+/// `needed_since`.
+/// Each is renamed first, so that a partly removed one is never found.
+pub(super) fn tidy(kept: &Path, longest: Duration, most: usize, needed_since: Option<SystemTime>) -> io::Result<()> {
     let mut all = Vec::new();
     for entry in fs::read_dir(kept)? {
         let path = entry?.path();
         match path.metadata().and_then(|metadata| metadata.modified()) {
-            Ok(modified) => all.push((modified.elapsed().unwrap_or_default(), path)),
+            Ok(modified) => all.push((modified.elapsed().unwrap_or_default(), modified, path)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
     }
     all.sort_unstable();
-    for (index, (age, path)) in all.iter().enumerate() {
+    for (index, (age, modified, path)) in all.iter().enumerate() {
         let gone = path.with_extension(GONE);
         if *path != gone {
-            if *age <= RECENT || (*age <= longest && index < most) {
+            if needed_since.is_some_and(|since| *modified >= since) || (*age <= longest && index < most) {
                 continue;
             }
             if let Err(error) = fs::rename(path, &gone)

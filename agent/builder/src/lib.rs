@@ -37,7 +37,12 @@ mod stages;
 mod step_output;
 mod tree;
 
-use std::{fs, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{Arc, Weak},
+    time::{Duration, SystemTime},
+};
 
 use nix::sys::sysinfo::sysinfo;
 use roster_agent_containers::{
@@ -61,6 +66,8 @@ const CONTEXT_DAYS: u64 = 2;
 const MAX_CONTEXTS: usize = 16;
 const CACHE_DAYS: u64 = 30;
 const MAX_CACHES: usize = 1000;
+/// How far a file's modification time may lag behind the clock.
+const MTIME_LAG: Duration = Duration::from_secs(1);
 /// Fraction of the host's memory that one step may use.
 const MEMORY_SHARE: (u64, u64) = (3, 4);
 
@@ -79,6 +86,8 @@ pub struct Builder {
     cache_locks: PerCache<tokio::sync::Mutex<()>>,
     /// Held by every step that has a cache mounted.
     cache_users: PerCache<()>,
+    /// The start of each running build, which may need any context or cache that was used since. Locked during removals.
+    build_starts: parking_lot::Mutex<Vec<Weak<SystemTime>>>,
     memory: Option<u64>,
 }
 
@@ -114,6 +123,7 @@ impl Builder {
             at_once: u32::try_from(processors).unwrap_or(1),
             cache_locks: PerCache::default(),
             cache_users: PerCache::default(),
+            build_starts: parking_lot::Mutex::default(),
             memory: sysinfo().ok().map(|host| host.ram_total() / MEMORY_SHARE.1 * MEMORY_SHARE.0),
         })
     }
@@ -143,10 +153,12 @@ impl Builder {
         events: mpsc::Sender<wire::BuildEvent>,
     ) -> Result<(), BuilderError> {
         self.tidy().map_err(BuilderError::Prune)?;
+        let start = Arc::new(SystemTime::now() - MTIME_LAG);
+        self.build_starts.lock().push(Arc::downgrade(&start));
         Ok(stages::build(self.clone(), order, input, events).await?)
     }
 
-    /// Removes expired contexts and caches. If the disk is nearly full, also removes more recently used ones.
+    /// Removes expired contexts and caches. When space is short, removes all contexts, and then all caches.
     fn tidy(&self) -> io::Result<()> {
         let contexts = self.contexts()?;
         for entry in fs::read_dir(self.kept("contexts")?)? {
@@ -155,22 +167,24 @@ impl Builder {
                 delivery::remove(&path)?;
             }
         }
-        for (kept, days, most) in [(contexts, CONTEXT_DAYS, MAX_CONTEXTS), (self.caches()?, CACHE_DAYS, MAX_CACHES)] {
-            context::tidy(&kept, Duration::from_secs(days * 24 * 60 * 60), most)?;
-            // A step may run for longer than an hour.
-            let is_idle = self.turns.available_permits() == self.at_once as usize;
-            if is_idle && !disk_space::has_room(&kept)? {
-                context::tidy(&kept, Duration::ZERO, 0)?;
-            }
-        }
-        Ok(())
+        let max_contexts = if disk_space::is_filling(&contexts, true)? { 0 } else { MAX_CONTEXTS };
+        self.remove_unused(&contexts, CONTEXT_DAYS, max_contexts)?;
+        let max_caches = if disk_space::has_room(&contexts)? { MAX_CACHES } else { 0 };
+        self.remove_unused(&self.caches()?, CACHE_DAYS, max_caches)
+    }
+
+    fn remove_unused(&self, directory: &Path, max_days: u64, max_count: usize) -> io::Result<()> {
+        let mut starts = self.build_starts.lock();
+        starts.retain(|start| start.strong_count() > 0);
+        let needed_since = starts.iter().filter_map(Weak::upgrade).map(|start| *start).min();
+        context::tidy(directory, Duration::from_secs(max_days * 24 * 60 * 60), max_count, needed_since)
     }
 
     /// Removes uploaded build contexts and `--mount=type=cache` directories. Waits for running steps, and keeps the
     /// contexts of builds that may still be in progress.
     pub async fn forget(&self) -> io::Result<()> {
         let _all = self.turns.acquire_many(self.at_once).await.expect("the semaphore is never closed");
-        context::tidy(&self.contexts()?, Duration::ZERO, 0)?;
+        self.remove_unused(&self.contexts()?, 0, 0)?;
         fs::remove_dir_all(self.caches()?)
     }
 
