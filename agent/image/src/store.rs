@@ -101,19 +101,17 @@ impl Store {
             deployed: Mutex::default(),
             users,
         };
-        let staging = store.staging_dir();
-        match fs::remove_dir_all(&staging) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(ImageError::io("remove", &staging, error));
-            }
-            _ => {}
-        }
-        for dir in [store.blob_dir(), store.layer_dir(), store.recipe_dir(), staging, downloads] {
+        for dir in [store.blob_dir(), store.layer_dir(), store.recipe_dir(), store.staging_dir(), downloads] {
             DirBuilder::new()
                 .recursive(true)
                 .mode(0o700)
                 .create(&dir)
                 .map_err(|error| ImageError::io("create", &dir, error))?;
+        }
+        // The directory itself stays, because it could not be created again on a full disk.
+        for path in entries(&store.staging_dir())? {
+            let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+            removed.map_err(|error| ImageError::io("remove", &path, error))?;
         }
         atomic::remove_unfinished(&store.root).map_err(|error| ImageError::io("clean", &store.root, error))?;
         let mut index = Index::read(&store.index_path())?;
@@ -197,10 +195,14 @@ impl Store {
 
     /// A new directory for unfinished work, removed with everything in it when dropped.
     pub(super) fn staging(&self) -> Result<Staging, ImageError> {
-        let number = self.staged.fetch_add(1, Ordering::Relaxed);
-        let path = self.staging_dir().join(number.to_string());
+        let path = self.staging_path();
         DirBuilder::new().mode(0o700).create(&path).map_err(|error| ImageError::io("create", &path, error))?;
         Ok(Staging { path })
+    }
+
+    fn staging_path(&self) -> PathBuf {
+        let number = self.staged.fetch_add(1, Ordering::Relaxed);
+        self.staging_dir().join(number.to_string())
     }
 
     /// Protects a layer from the sweep. Returns its record if an image has it.
@@ -339,15 +341,17 @@ impl Store {
         let used = (self.users.0)()
             .map_err(|error| ImageError::io("find the containers that use", &self.layer_dir(), error))?;
         let used: HashSet<&str> = used.iter().map(|layer| file_name(layer)).collect();
-        let unwanted = self.staging()?;
+        // Removed after the lock is released. Renaming needs no new inode, which a full disk may not have.
+        let mut unwanted = Vec::new();
         {
             let pins = self.pins.lock();
             let pinned: HashSet<String> = pins.keys().map(Digest::hex).collect();
-            for (number, path) in entries(&self.layer_dir())?.into_iter().enumerate() {
+            for path in entries(&self.layer_dir())? {
                 let name = file_name(&path);
                 if !layers.contains(name) && !pinned.contains(name) && !used.contains(name) {
-                    let target = unwanted.path.join(number.to_string());
-                    fs::rename(&path, target).map_err(|error| ImageError::io("remove", &path, error))?;
+                    let target = self.staging_path();
+                    fs::rename(&path, &target).map_err(|error| ImageError::io("remove", &path, error))?;
+                    unwanted.push(Staging { path: target });
                 }
             }
         }
