@@ -225,7 +225,9 @@ fn open_ledger(
         error!("{}; it is treated as empty, and no container is stopped because of it", Chain(damage));
     }
     match &remembered.set {
-        Some(set) => info!(generation = set.generation.0, tasks = set.tasks.len(), "the ledger has a set"),
+        Some(set) => {
+            info!(generation = set.generation.0, tasks = set.tasks.len(), "read the assigned tasks from the ledger")
+        }
         None => warn!("the ledger has no set: waiting for the controller"),
     }
     Ok((set_file, journal, remembered.set))

@@ -279,7 +279,7 @@ async fn sweep(flags: &Flags, purge: bool, stop_only: bool, grace: Option<Durati
     if !left.0.is_empty() {
         return Err(StartError::Leftovers(left.0).into());
     }
-    info!(containers = count, "nothing of this agent is left");
+    info!(containers = count, "removed this agent's containers and networks");
     Ok(())
 }
 

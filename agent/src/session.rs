@@ -355,8 +355,9 @@ impl<S: Handlers> Sessions<S> {
         warnings.extend(crate::capacity::memory_cgroup_warning());
         warnings.extend(self.machine.check(&self.node));
         let disk_pressure = self.disk_pressure.lock().check();
-        warnings
-            .extend(disk_pressure.iter().map(|it| format!("{it}: delete files there, or run `rctl image prune -a`")));
+        warnings.extend(disk_pressure.iter().map(|it| {
+            format!("{it}: see `rctl system df` and `rctl stats` for what uses it, or run `rctl image prune`")
+        }));
         let (tunnel, tunnel_key) = (self.tunnel(), *self.tunnel_key.borrow());
         Changing { warnings, disk_pressure, claims, routes6, devices: found.names(), tunnel, tunnel_key }
     }

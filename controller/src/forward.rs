@@ -341,7 +341,7 @@ fn dated(mut answer: Response<Body>, peers: &dyn Peers) -> Response<Body> {
 /// The error from a removed controller: its state is outdated, and no other controller accepts its calls.
 fn removed() -> Status {
     retry_elsewhere(
-        "this controller was removed from the cluster: ask another one; `rctl cluster leave` on its host empties it",
+        "this controller was removed from the cluster: ask another one; `rctl cluster leave` on its host resets it",
     )
 }
 

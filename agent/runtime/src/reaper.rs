@@ -62,9 +62,7 @@ pub(crate) fn part(
     sys::prctl(libc::PR_SET_CHILD_SUBREAPER, 1).step(|| "become a subreaper".to_owned())?;
     let (ready, tell) = pipe2(OFlag::O_CLOEXEC).step(|| "create a pipe".to_owned())?;
     // SAFETY: this process is a copy of one thread.
-    match unsafe { sys::fork_into(0, cgroup_handles.directory()) }
-        .step(|| "fork the program from its reaper".to_owned())?
-    {
+    match unsafe { sys::fork_into(0, cgroup_handles.directory()) }.step(|| "start the program's process".to_owned())? {
         sys::Forked::Child => {
             drop(tell);
             if shared.dies_with_maker {
