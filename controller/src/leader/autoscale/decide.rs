@@ -39,6 +39,8 @@ const SUSTAINED_SAMPLES: usize = 8;
 const GAP: Duration = Duration::from_secs(5);
 /// How far a replica's load may exceed the target, in percent, before another replica is added.
 const BAND: u64 = 5;
+/// Added replicas have lowered the usage of each if it is below this percentage of what it was.
+const LOWERED_PERCENT: u64 = 95;
 
 /// A service's load at one point in time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,6 +65,8 @@ pub(super) struct Samples {
     /// The newest first.
     recent: VecDeque<Sample>,
     last_up: Option<Duration>,
+    /// The load for which replicas were first added, since they were last removed.
+    first_up: Option<Load>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -94,7 +98,10 @@ impl Samples {
             .map(|oldest| oldest.max(BETWEEN + 1) + 1);
         self.recent.truncate(in_delay.map_or(usize::MAX, |count| count + NOISE_SAMPLES));
         let totals: Vec<u64> = self.recent.iter().map(|sample| sample.total).collect();
-        if let Some(decision) = up(autoscale, replicas, &totals) {
+        if let Some(mut decision) = up(autoscale, replicas, &totals) {
+            if autoscale.measure == Measure::Memory {
+                decision.why += &memory_warning(*self.first_up.get_or_insert(load), load, decision.to == autoscale.max);
+            }
             self.last_up = Some(now);
             return Some(decision);
         }
@@ -102,7 +109,28 @@ impl Samples {
         let level = sustained_load(&totals, in_delay)?;
         let unknown = self.recent.iter().take(in_delay).map(|sample| sample.unknown).max()?;
         let to = within_bounds(autoscale, level.div_ceil(autoscale.target.max(1)).saturating_add(unknown.into()));
-        (to < replicas).then(|| Decision { to, why: words(autoscale, level, Some(autoscale.down_after)) })
+        if to >= replicas {
+            return None;
+        }
+        self.first_up = None;
+        Some(Decision { to, why: words(autoscale, level, Some(autoscale.down_after)) })
+    }
+}
+
+/// Every new replica brings its own idle memory, so a target below that is never reached.
+fn memory_warning(first: Load, now: Load, is_last_step: bool) -> String {
+    const ADVICE: &str = "raise the target, or scale on `cpu` or `requests`";
+    let [before, after] = [first, now].map(|load| load.total / u64::from(load.measured.max(1)) / MILLI);
+    if now.measured > first.measured && after * 100 >= before * LOWERED_PERCENT {
+        format!(
+            "; more replicas have not lowered the usage of each ({before} % with {}, {after} % with {}): {ADVICE}",
+            first.measured, now.measured
+        )
+    } else if is_last_step {
+        // No later decision could report it.
+        format!("; if each still uses {after} % afterwards, {ADVICE}")
+    } else {
+        String::new()
     }
 }
 

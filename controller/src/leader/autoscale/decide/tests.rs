@@ -153,3 +153,16 @@ proptest! {
         prop_assert!(replicas == min || total > target * u64::from(replicas - 1), "{replicas} for {last}");
     }
 }
+
+#[test]
+fn memory_that_more_replicas_do_not_lower_is_reported() {
+    let warning = "more replicas have not lowered the usage of each (89 % with 1, 89 % with 2)";
+    let idle = play("service max=8 memory=80\nload 89 for 10\nload 178 for 10");
+    assert!(idle.contains(warning), "{idle}");
+    for other in
+        ["service max=8 memory=80\nload 150 for 10\nload 200 for 10", "service cpu=80\nload 89 for 10\nload 178 for 10"]
+    {
+        assert!(!play(other).contains("raise the target"), "{other}");
+    }
+    assert!(play("service max=2 memory=80\nload 89 for 10").contains("if each still uses 89 %"));
+}
