@@ -47,6 +47,16 @@ pub fn measure(programs: &Path, sizes: usize) -> Result<Vec<Row>, String> {
     Ok(rows)
 }
 
+/// Gives a row of the largest size its aim beside the previous release.
+pub fn with_aim(row: Row) -> Row {
+    if !row.metric.starts_with(&format!("{} hosts", SIZES[1].0)) {
+        return row;
+    }
+    let is_action = row.metric.contains("restart") || row.metric.contains("poll");
+    let aim = Aim::Times(if is_action { 4.0 } else { 1.0 });
+    Row::new(row.bench, &row.metric, (row.value, row.unit), row.peer.zip(row.peer_value), aim).samples(row.samples)
+}
+
 fn measure_cluster(cluster: &TestCluster, programs: &Path) -> Result<Vec<Row>, String> {
     let mut daemons = Vec::from_iter(cluster.done(cluster.host("h1").pid(Daemon::Controller)));
     daemons.extend(cluster.lab.hosts.iter().filter_map(|host| cluster.done(host.pid(Daemon::Agent))));

@@ -139,7 +139,8 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             "network" => on_one_host(network, rounds(ONE_ROUNDS))?,
             "scale" => {
                 let mut rows = on_one_host(scale, rounds(ROUNDS))?;
-                rows.extend(with_previous(arguments, cluster_size::measure, rounds(cluster_size::SIZES.len()))?);
+                let sizes = with_previous(arguments, cluster_size::measure, rounds(cluster_size::SIZES.len()))?;
+                rows.extend(sizes.into_iter().map(cluster_size::with_aim));
                 rows
             }
             "update" => on_one_host(update, rounds(ROUNDS))?,
