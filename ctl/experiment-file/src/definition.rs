@@ -118,7 +118,7 @@ fn report_unused_keys(context: &mut Context<'_>, fields: &Fields<'_>, load: &Loa
     // These are only warnings, because earlier releases accept `warm_up` and `step` with a custom load.
     let (keys, reason): (&[&str], &str) = match load {
         Load::Own(_) => (&["warm_up", "step", "fault_run"], "a custom load runs once, until it exits"),
-        Load::Http(Http { shape: Shape::Stages(_), .. }) => (&["fault_run"], "the stages set the length of a run"),
+        Load::Http(Http { shape: Shape::Stages { .. }, .. }) => (&["fault_run"], "the stages set the length of a run"),
         Load::Http(_) => return,
     };
     for entry in keys.iter().filter_map(|key| fields.entry(key)) {

@@ -3,18 +3,19 @@
 use std::time::Duration;
 
 use roster_compose::reader::{Context, Entry, Fields, Keys, Node, Value, quoted};
-use roster_experiment::{Bound, Limit, MAX_RATE, MAX_URLS, MAX_USERS, Stage};
+use roster_experiment::{Bound, Limit, MAX_RATE, MAX_URLS, MAX_USERS, Stage, StatusPattern};
 
 use crate::values::{check_length, items, needed, positive, report_misplaced};
 
 /// The most rates, numbers of users or stages.
 const MAX_STEPS: usize = 1000;
+const MAX_STATUSES: usize = 100;
 const MAX_WEIGHT: u64 = 1_000_000;
 const MAX_TIMEOUT: Duration = Duration::from_secs(60);
 
 const WEIGHTED_URL: Keys = Keys { name: "an item of `urls`", known: &["url", "weight"], hints: &[] };
 
-const STAGE: Keys = Keys { name: "a stage", known: &["rate", "ramp", "for"], hints: &[] };
+const STAGE: Keys = Keys { name: "a stage", known: &["rate", "users", "ramp", "for"], hints: &[] };
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Http {
@@ -26,6 +27,8 @@ pub struct Http {
     pub method: Option<String>,
     pub headers: Vec<(String, String)>,
     pub body: Option<String>,
+    /// The statuses of successful responses. Empty for the generator's default.
+    pub statuses: Vec<StatusPattern>,
 }
 
 /// How much load is sent.
@@ -36,11 +39,9 @@ pub enum Shape {
     /// Requests per second, one step each.
     Rates(Vec<f64>),
     /// Numbers of closed-loop users, one step each.
-    Users {
-        counts: Vec<u32>,
-        think: Duration,
-    },
-    Stages(Vec<Stage>),
+    Users { counts: Vec<u32>, think: Duration },
+    /// With `think`, the stages give numbers of users instead of rates.
+    Stages { stages: Vec<Stage>, think: Option<Duration> },
 }
 
 pub(crate) fn read(context: &mut Context<'_>, fields: &Fields<'_>, node: &Node) -> Option<Http> {
@@ -57,6 +58,7 @@ pub(crate) fn read(context: &mut Context<'_>, fields: &Fields<'_>, node: &Node) 
         Some(timeout)
     });
     let headers = fields.get("headers").map_or_else(Vec::new, |node| context.pairs(node, "headers"));
+    let statuses = fields.get("statuses").map_or_else(Vec::new, |node| statuses(context, node));
     let mut text_of = |key| fields.get(key).and_then(|node| context.text(node, key)).map(str::to_owned);
     Some(Http {
         urls: urls?,
@@ -66,7 +68,17 @@ pub(crate) fn read(context: &mut Context<'_>, fields: &Fields<'_>, node: &Node) 
         method: text_of("method"),
         headers: headers.into_iter().map(|(name, value, _)| (name, value.unwrap_or_default().to_owned())).collect(),
         body: text_of("body"),
+        statuses,
     })
+}
+
+fn statuses(context: &mut Context<'_>, node: &Node) -> Vec<StatusPattern> {
+    check_length(context, node, "statuses", MAX_STATUSES);
+    let pattern = |item: &Node| {
+        let text = context.item(item, "statuses")?;
+        context.parsed(item.span, text, "statuses", "status", text.parse())
+    };
+    items(node).iter().take(MAX_STATUSES).filter_map(pattern).collect()
 }
 
 /// `{p99: 50ms, errors: 0.1%}`
@@ -142,7 +154,8 @@ fn shape(context: &mut Context<'_>, fields: &Fields<'_>, load: &Node) -> Option<
         let message = format!("`{}` cannot be used with `{}`", other.key, first?.key);
         context.error(other.key_span, message).help("each sets how much load is sent: remove one of them");
     }
-    if let Some(think) = fields.entry("think").filter(|_| fields.get("users").is_none()) {
+    let has_users = fields.get("users").is_some() || fields.get("stages").is_some_and(has_user_stage);
+    if !has_users && let Some(think) = fields.entry("think") {
         report_misplaced(context, think.key_span, "think", "users");
     }
     let Some(Entry { key, value, .. }) = first else {
@@ -163,12 +176,12 @@ fn shape(context: &mut Context<'_>, fields: &Fields<'_>, load: &Node) -> Option<
         });
     }
     check_length(context, value, key, MAX_STEPS);
+    let think = fields.get("think").and_then(|node| context.duration(node, "think")).unwrap_or_default();
     if key == "stages" {
-        return stages(context, value).map(Shape::Stages);
+        return Some(Shape::Stages { stages: stages(context, value, has_users)?, think: has_users.then_some(think) });
     }
     let count = |item: &Node| u32::try_from(context.integer(item, "users", 1..=MAX_USERS.into())?).ok();
     let counts = items(value).iter().filter_map(count).collect();
-    let think = fields.get("think").and_then(|node| context.duration(node, "think")).unwrap_or_default();
     Some(Shape::Users { counts, think })
 }
 
@@ -180,30 +193,49 @@ fn rate(context: &mut Context<'_>, node: &Node, key: &str, may_be_zero: bool) ->
     context.parsed(node.span, text, key, "rate", rate)
 }
 
-/// `{rate: 50, for: 20s}` holds a rate, and `{ramp: 300, for: 1m}` moves to one from that of the stage before.
-fn stages(context: &mut Context<'_>, node: &Node) -> Option<Vec<Stage>> {
+fn has_user_stage(stages: &Node) -> bool {
+    items(stages).iter().any(
+        |stage| matches!(&stage.value, Value::Mapping(entries) if entries.iter().any(|entry| entry.key == "users")),
+    )
+}
+
+/// `{rate: 50, for: 20s}` or `{users: 5, for: 20s}` holds a load, and `{ramp: 300, for: 1m}` moves to one from that of the
+/// stage before.
+fn stages(context: &mut Context<'_>, node: &Node, has_users: bool) -> Option<Vec<Stage>> {
+    let load = |context: &mut Context<'_>, node: &Node, key: &str| {
+        if has_users {
+            Some(context.integer(node, key, 0..=MAX_USERS.into())? as f64)
+        } else {
+            rate(context, node, key, true)
+        }
+    };
     let items = context.list(node, "stages")?;
     let mut stages: Vec<Stage> = Vec::new();
     for item in items {
         let Some(fields) = STAGE.fields(context, item) else { continue };
         let lasts = needed(context, &fields, item, "for", "give the stage's duration: `for: 30s`");
         let lasts = lasts.and_then(|node| positive(context, node, "for"));
-        let rates = match (fields.get("rate"), fields.get("ramp")) {
-            (Some(node), None) => rate(context, node, "rate", true).map(|rate| (rate, rate)),
-            (None, Some(node)) => {
-                rate(context, node, "ramp", true).map(|to| (stages.last().map_or(0.0, |it| it.to), to))
+        let loads = match (fields.get("rate"), fields.get("users"), fields.get("ramp")) {
+            (Some(node), ..) if has_users => {
+                context.error(node.span, "stages cannot mix `rate` and `users`").help("use one of them in all stages");
+                None
+            }
+            (Some(node), None, None) => load(context, node, "rate").map(|rate| (rate, rate)),
+            (None, Some(node), None) => load(context, node, "users").map(|users| (users, users)),
+            (None, None, Some(node)) => {
+                load(context, node, "ramp").map(|to| (stages.last().map_or(0.0, |stage| stage.to), to))
             }
             _ => {
                 let help = "write `{rate: 50, for: 20s}` to hold a rate, or `{ramp: 300, for: 1m}` to move to one";
-                context.error(item.span, "a stage needs either `rate` or `ramp`").help(help);
+                context.error(item.span, "a stage needs one of `rate`, `users` and `ramp`").help(help);
                 None
             }
         };
-        stages.extend(rates.zip(lasts).map(|((from, to), lasts)| Stage { from, to, seconds: lasts.as_secs_f64() }));
+        stages.extend(loads.zip(lasts).map(|((from, to), lasts)| Stage { from, to, seconds: lasts.as_secs_f64() }));
     }
     let is_complete = !items.is_empty() && stages.len() == items.len();
     if is_complete && Stage::peak(&stages) == 0.0 {
-        context.error(node.span, "no stage sends a request").help("give at least one of them a rate above 0");
+        context.error(node.span, "no stage sends a request").help("give at least one of them a load above 0");
     }
     is_complete.then_some(stages)
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use roster_compose::reader::{Context, Fields, Keys, Node, quoted};
+use roster_experiment::Stage;
 
 use crate::{
     http_load::{self, Http, Shape},
@@ -13,7 +14,7 @@ const LOAD: Keys = Keys {
     name: "`load`",
     known: &[
         "url", "urls", "limit", "rate", "users", "think", "stages", "timeout", "from", "method", "headers", "body",
-        "service", "image", "command", "collect",
+        "statuses", "service", "image", "command", "collect",
     ],
     hints: &[
         (
@@ -64,9 +65,7 @@ impl Load {
     pub(crate) fn max_duration(&self) -> Option<Duration> {
         match self {
             Self::Own(own) => own.timeout,
-            Self::Http(Http { shape: Shape::Stages(stages), .. }) => {
-                Some(Duration::from_secs_f64(stages.iter().fold(0.0, |sum, stage| sum + stage.seconds)))
-            }
+            Self::Http(Http { shape: Shape::Stages { stages, .. }, .. }) => Some(Stage::total_length(stages)),
             Self::Http(_) => None,
         }
     }
@@ -92,7 +91,7 @@ pub(crate) fn read(context: &mut Context<'_>, node: &Node) -> Option<(Load, Opti
 
 /// `kind` is the key that names the generator.
 fn custom(context: &mut Context<'_>, fields: &Fields<'_>, kind: &str) -> Option<OwnLoad> {
-    for key in ["url", "urls", "limit", "rate", "users", "think", "stages", "method", "headers", "body"] {
+    for key in ["url", "urls", "limit", "rate", "users", "think", "stages", "method", "headers", "body", "statuses"] {
         if let Some(entry) = fields.entry(key) {
             let message = format!("`{key}` has no effect with `{kind}`, whose program generates the load");
             context.error(entry.key_span, message).help(format!("remove it, or remove `{kind}`"));

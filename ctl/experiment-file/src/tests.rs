@@ -138,7 +138,28 @@ fn load_has_weighted_urls_users_or_stages() {
 
     let staged = http("url: 'http://web/', stages: [{ramp: 50, for: 1m}, {rate: 900, for: 5s}, {ramp: 0, for: 500ms}]");
     let stages = [(0.0, 50.0, 60.0), (900.0, 900.0, 5.0), (900.0, 0.0, 0.5)];
-    assert_eq!(staged.shape, Shape::Stages(stages.map(|(from, to, seconds)| Stage { from, to, seconds }).into()));
+    assert_eq!(
+        staged.shape,
+        Shape::Stages { stages: stages.map(|(from, to, seconds)| Stage { from, to, seconds }).into(), think: None }
+    );
+}
+
+#[test]
+fn stages_count_either_users_or_requests() {
+    let load =
+        http("url: 'http://web/', stages: [{ramp: 5, for: 2s}, {users: 9, for: 1s}], think: 1s, statuses: [302, 2XX]");
+    let stages = vec![Stage { from: 0.0, to: 5.0, seconds: 2.0 }, Stage::constant(9.0, 1.0)];
+    assert_eq!(load.shape, Shape::Stages { stages, think: Some(Duration::from_secs(1)) });
+    assert_eq!(Vec::from_iter(load.statuses.iter().map(ToString::to_string)), ["302", "2xx"]);
+    for (keys, message) in [
+        ("stages: [{users: 1, for: 1s}, {rate: 1, for: 1s}]", "cannot mix `rate` and `users`"),
+        ("stages: [{users: 0, for: 1s}]", "no stage sends a request"),
+        ("stages: [{users: 1, for: 1s}, {ramp: 0.5, for: 1s}]", "`ramp`"),
+        ("rate: 1, statuses: [20]", "write a status from 200"),
+    ] {
+        let error = read_text(&format!("spec: a.yaml\nload: {{url: 'http://web/', {keys}}}")).unwrap_err();
+        assert!(error.contains(message), "{error}");
+    }
 }
 
 #[test]

@@ -63,9 +63,9 @@ pub(crate) fn answer(experiment: &Experiment, runs: &[RunStats]) -> Vec<String> 
         }
         sentences
     } else if runs.iter().any(|run| matches!(run.kind, Kind::Rates | Kind::Users)) {
-        fixed_loads::answer(experiment, &grid)
+        [fixed_loads::answer(experiment, &grid), speedup::sentences(experiment, runs)].concat()
     } else if runs.iter().any(|run| run.kind == Kind::Stages) {
-        reaction::answer(experiment, &grid)
+        [reaction::answer(experiment, &grid), speedup::sentences(experiment, runs)].concat()
     } else if runs.iter().any(|run| run.kind == Kind::Own) {
         vec!["See the generator's output for the results.".to_owned()]
     } else {

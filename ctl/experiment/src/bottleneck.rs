@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    Kind, Usage,
+    Kind, NodeUsage, Usage,
     grid::{CellRuns, Grid, Series},
     line::SATURATED_GENERATOR,
     number::{capitalized, listed, share},
@@ -39,8 +39,6 @@ enum Resource {
     Network,
     MemoryLimit,
     NodeMemory,
-    /// Mostly used by processes outside the experiment.
-    SharedNodeCpu,
 }
 
 /// A resource, and the service or node that has it.
@@ -50,9 +48,7 @@ type Utilization = BTreeMap<Key, f64>;
 impl Resource {
     fn is_saturated(self, value: f64) -> bool {
         match self {
-            Self::CpuLimit | Self::NodeCpu | Self::SharedNodeCpu | Self::IoLimit | Self::Disk | Self::Network => {
-                value >= SATURATED
-            }
+            Self::CpuLimit | Self::NodeCpu | Self::IoLimit | Self::Disk | Self::Network => value >= SATURATED,
             Self::Throttling => value >= THROTTLED,
             Self::OneCpu => ONE_THREAD.contains(&value),
             Self::IoPressure => value >= IO_PRESSURE,
@@ -70,7 +66,6 @@ impl Resource {
         match self {
             Self::Throttling | Self::OneCpu => Some(Self::CpuLimit),
             Self::IoPressure => Some(Self::IoLimit),
-            Self::SharedNodeCpu => Some(Self::NodeCpu),
             _ => None,
         }
     }
@@ -89,16 +84,13 @@ impl Resource {
             Self::Network => format!("node {name} uses {value} of its network link speed"),
             Self::MemoryLimit => format!("{name} uses {value} of its memory limit"),
             Self::NodeMemory => format!("node {name} uses {value} of its memory"),
-            Self::SharedNodeCpu => format!(
-                "the CPUs of {nodes} {name} are {value} busy, mostly with processes other than the stack's containers there"
-            ),
         }
     }
 }
 
 /// The steps that show what limits a run: from its capacity upwards, or else that with the highest load.
 pub(crate) fn limiting_steps(run: &RunStats) -> impl Iterator<Item = &StepStats> {
-    let highest = run.steps.iter().max_by(|a, b| a.users.cmp(&b.users).then(a.rate.total_cmp(&b.rate)));
+    let highest = run.deciding_step();
     let is_limiting = move |step: &&StepStats| match run.kind {
         Kind::Capacity => step.rate >= run.passed_rate.unwrap_or(0.0),
         Kind::Rates | Kind::Users | Kind::Own => highest.is_some_and(|highest| std::ptr::eq(*step, highest)),
@@ -131,8 +123,7 @@ fn utilization<'a>(usages: impl IntoIterator<Item = &'a Usage>) -> Utilization {
             let name = node.name.as_str();
             let mut replicas = usage.replicas.iter().filter(|it| it.node == name);
             let uses_disk = replicas.any(|it| it.disk_rate.is_none_or(|rate| rate >= MIN_DISK_RATE));
-            note(Resource::NodeCpu, name, Some(if node.own >= node.busy / 2.0 { node.busy } else { 0.0 }));
-            note(Resource::SharedNodeCpu, name, Some(node.busy));
+            note(Resource::NodeCpu, name, Some(if node.is_busy_with_other_work() { 0.0 } else { node.busy }));
             note(Resource::Disk, name, node.disk_busy.map(|busy| if uses_disk { busy } else { 0.0 }));
             note(Resource::Network, name, node.network_busy);
             note(Resource::NodeMemory, name, Some(node.memory as f64 / node.memory_total.max(1) as f64));
@@ -152,6 +143,13 @@ fn baseline(baselines: &[Utilization], (resource, name): &Key) -> f64 {
         }
     };
     baselines.iter().map(value).reduce(f64::min).unwrap_or(0.0)
+}
+
+impl NodeUsage {
+    /// Such a node may slow the stack down, but nothing shows that the stack needed its CPUs.
+    pub(crate) fn is_busy_with_other_work(&self) -> bool {
+        self.busy >= SATURATED && self.own < self.busy / 2.0
+    }
 }
 
 impl Usage {
@@ -243,21 +241,7 @@ fn of_series(grid: &Grid, series: &Series) -> Vec<String> {
 
 fn describe(group: &[(&CellRuns, Finding)]) -> String {
     let saturated = list_resources(group.iter().map(|(_, finding)| &finding.saturated));
-
-    let steps = || group.iter().flat_map(|(place, _)| &place.runs).flat_map(|run| limiting_steps(run));
-    let is_limited = steps().any(|step| {
-        (step.overloaded || step.held == Some(false)) && !step.inconclusive && !step.usage.nodes.is_empty()
-    });
-
-    let cause = match &saturated {
-        Some(saturated) => saturated.as_str(),
-        None if group.iter().any(|(_, finding)| !finding.ignored.is_empty()) => "nothing is saturated by the load",
-        None if is_limited => {
-            "nothing is saturated: the limit is not CPU or memory, but something like a lock or a connection pool"
-        }
-        None => "nothing is saturated",
-    };
-    cause.to_owned()
+    saturated.unwrap_or_else(|| "nothing that Roster measures is saturated by the load".to_owned())
 }
 
 /// Describes each resource with its range over the cells, the busiest of a kind first.
@@ -270,7 +254,7 @@ fn list_resources<'a>(cells: impl Iterator<Item = &'a Utilization>) -> Option<St
     let mut ranges: Vec<(&Key, (f64, f64))> = ranges.into_iter().collect();
     ranges.sort_by(|(a, (_, a_most)), (b, (_, b_most))| a.0.cmp(&b.0).then(b_most.total_cmp(a_most)));
     // Nodes that share a hypervisor are usually busy together, which one clause can say.
-    let groups = ranges.chunk_by(|a, b| a.0.0 == b.0.0 && matches!(a.0.0, Resource::NodeCpu | Resource::SharedNodeCpu));
+    let groups = ranges.chunk_by(|a, b| a.0.0 == b.0.0 && a.0.0 == Resource::NodeCpu);
     let clauses = groups.map(|group| {
         let ((resource, _), (_, most)) = group[0];
         let least = group.iter().map(|(_, (least, _))| *least).fold(most, f64::min);

@@ -1,21 +1,62 @@
 //! What a reader must know before relying on the result.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     bottleneck::limiting_steps,
     grid::Grid,
     imbalance,
     levels::Level,
-    number::{count, listed, share},
+    number::{count, counted, listed, share},
     record::{Experiment, METHOD},
     run_stats::RunStats,
 };
 
+/// The report's table of remarks has the others.
+const MAX_DISTURBANCES: usize = 5;
+
 pub(crate) fn all(experiment: &Experiment, runs: &[RunStats]) -> impl Iterator<Item = String> {
     let grid = Grid::new(experiment, runs);
     let methods = runs.iter().filter(|run| run.doubts.is_empty()).map(|run| run.method);
-    [idle_replicas(&grid), few_requests(experiment, &grid), method_note(methods)].into_iter().flatten()
+    let others = [unready_replicas(&grid), idle_replicas(&grid), few_requests(experiment, &grid), method_note(methods)];
+    disturbances(runs).into_iter().chain(others.into_iter().flatten())
+}
+
+/// What happened during the valid runs, the most frequent first.
+pub(crate) fn disturbances(runs: &[RunStats]) -> Vec<String> {
+    let valid = || runs.iter().filter(|run| run.doubts.is_empty());
+    let mut counts: BTreeMap<&String, usize> = BTreeMap::new();
+    for text in valid().flat_map(|run| &run.disturbances) {
+        *counts.entry(text).or_default() += 1;
+    }
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    let all = counted(valid().count() as u64, "valid run");
+    counts.iter().take(MAX_DISTURBANCES).map(|(text, count)| format!("In {count} of {all}, {text}.")).collect()
+}
+
+pub(crate) fn excluded(runs: &[RunStats]) -> Option<String> {
+    let excluded = runs.iter().filter(|run| !run.doubts.is_empty()).count();
+    (excluded > 0).then(|| format!("Excluded: {excluded} of {}.", counted(runs.len() as u64, "run")))
+}
+
+/// Names a service that was scaled up too late for a step.
+fn unready_replicas(grid: &Grid) -> Option<String> {
+    for (series, place) in grid.places() {
+        for step in place.runs.iter().flat_map(|run| limiting_steps(run)) {
+            for service in step.wanted.keys() {
+                if let [Some(ready), Some(wanted @ 2..)] = step.counts(service).map(|counts| counts.into_iter().max())
+                    && ready < wanted
+                {
+                    let with = grid.with(series, place);
+                    return Some(format!(
+                        "In a step{with}, at most {ready} of the {wanted} wanted replicas of {service} were ready."
+                    ));
+                }
+            }
+        }
+    }
+    None
 }
 
 /// `None` if all runs have today's method.
@@ -33,7 +74,7 @@ pub fn method_note(methods: impl Iterator<Item = u32>) -> Option<String> {
 fn idle_replicas(grid: &Grid) -> Option<String> {
     grid.places().find_map(|(series, place)| {
         let steps = place.runs.iter().flat_map(|run| limiting_steps(run));
-        let idle: BTreeSet<String> = steps.map(|step| imbalance::without_traffic(&step.usage)).min_by_key(BTreeSet::len)?;
+        let idle: BTreeSet<String> = steps.map(|step| imbalance::without_traffic(&step.steady_usage())).min_by_key(BTreeSet::len)?;
         (!idle.is_empty()).then(|| {
             format!(
                 "{} got almost no traffic{}. Load balancing is per connection, so a client with keep-alive needs at least \

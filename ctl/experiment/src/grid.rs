@@ -118,6 +118,20 @@ impl<'a> Grid<'a> {
         Self::per_metric(experiment, runs).next().unwrap_or_else(|| Self::with_metric(experiment, runs, None))
     }
 
+    /// The throughput of a given rate, number of users or stages. `None` for other loads, or if nothing is scaled.
+    pub(crate) fn scaling_curve(experiment: &'a Experiment, runs: &'a [RunStats]) -> Option<Self> {
+        let kind = runs.iter().map(|run| run.kind).find(|kind| kind.is_given_load())?;
+        let metric =
+            Metric { name: "Responses per second".to_owned(), unit: None, best: Best::High, min: None, max: None };
+        let mut grid = Self::with_metric(experiment, runs, Some(metric));
+        for place in grid.series.iter_mut().flat_map(|series| &mut series.places) {
+            place.kind = kind;
+        }
+        // A comparison may include a search, whose capacity is then the main result.
+        let has_search = runs.iter().any(|run| run.kind == Kind::Capacity);
+        (grid.axis?.unit().is_some() && !has_search).then_some(grid)
+    }
+
     /// One grid for each metric of a custom load, or none if no run has metrics.
     pub(crate) fn per_metric(experiment: &'a Experiment, runs: &'a [RunStats]) -> impl Iterator<Item = Self> {
         let metrics = experiment.all_metrics().filter(|_| runs.iter().any(|run| !run.metrics.is_empty()));
@@ -215,6 +229,9 @@ impl CellRuns<'_> {
 
     /// A run that met the limit at no rate has a capacity of 0.
     pub(crate) fn value(&self, run: &RunStats) -> Option<f64> {
+        if self.kind.is_given_load() {
+            return run.deciding_step()?.throughput;
+        }
         self.metric.as_ref().map_or(run.capacity.or(Some(0.0)), |name| run.metrics.get(name).copied())
     }
 

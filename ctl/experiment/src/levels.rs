@@ -79,6 +79,18 @@ impl<'a> Level<'a> {
         Some(timeout.map_or_else(|| time(micros), |timeout| format!("over {}", time(timeout))))
     }
 
+    /// The range of a service's ready replicas: `3`, `3 to 7 of 9`.
+    pub(crate) fn replicas_text(&self, service: &str) -> Option<String> {
+        let counts: Vec<_> = self.steps.iter().map(|step| step.counts(service)).collect();
+        let ready: BTreeSet<&u32> = counts.iter().flat_map(|[ready, _]| ready).collect();
+        let (fewest, most) = ready.first().zip(ready.last())?;
+        let range = if fewest == most { most.to_string() } else { format!("{fewest} to {most}") };
+        Some(match counts.iter().flat_map(|[_, wanted]| wanted).max() {
+            Some(wanted) if wanted > most => format!("{range} of {wanted}"),
+            _ => range,
+        })
+    }
+
     /// In at least half of the steps.
     pub(crate) fn is_overloaded(&self) -> bool {
         2 * self.steps.iter().filter(|step| step.overloaded).count() >= self.steps.len()

@@ -26,6 +26,7 @@ mod schedule;
 mod search;
 mod speedup;
 pub mod statistics;
+mod statuses;
 
 pub use self::{
     caveats::method_note,
@@ -34,13 +35,14 @@ pub use self::{
     measured::{Responses, merged},
     record::{
         Best, Bound, Cell, Event, Experiment, Incident, InjectedFault, Input, Kind, Limit, METHOD, Metric, NodeUsage,
-        Output, ReplicaUsage, Run, SECONDS, Scaling, Second, Stage, Step, Usage, Varied,
+        Output, ReplicaCounts, ReplicaUsage, Run, SECONDS, Scaling, Second, Stage, Step, Usage, Varied,
     },
     recovery::Recovery,
     report::{compare, summary},
     results_dir::{ResultsDir, ResultsDirError},
     schedule::{Pace, Planned, cells, runs},
     search::{Search, Trial, Verdict},
+    statuses::StatusPattern,
 };
 
 /// The most URLs that one load may have.

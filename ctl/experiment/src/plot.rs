@@ -91,7 +91,11 @@ pub(crate) enum Mark {
     /// A labelled horizontal reference line.
     Level { y: f64, text: String },
     /// The reference line of ideal scaling.
-    Ideal { from: (f64, f64), to: (f64, f64) },
+    Ideal { points: Vec<(f64, f64)> },
+    /// A curve that was fitted to the measurements.
+    Fit { style: Style, points: Vec<(f64, f64)> },
+    /// A value below a point.
+    Label { at: (f64, f64), text: String },
     /// A vertical event marker. `text` is its number, and a plot without a table of events lists the `event`.
     Moment { x: f64, text: String, event: String },
     /// A warning next to a point.
@@ -103,5 +107,7 @@ pub(crate) enum Point {
     Run,
     /// A value that is only a lower bound, drawn as an arrow.
     AtLeast,
+    /// Drawn over a median, to make it hollow.
+    Overloaded,
     Median(Option<(f64, f64)>),
 }

@@ -33,9 +33,14 @@ pub(crate) fn spans(step: &StepStats) -> Vec<Range<usize>> {
     spans.collect()
 }
 
-/// The services whose number of replicas changed.
+/// The ready replicas of the services whose ready or wanted replicas changed.
 pub(crate) fn scaled(step: &StepStats) -> impl Iterator<Item = (&String, &Vec<Option<u32>>)> {
-    step.replicas.iter().filter(|(_, counts)| counts.iter().flatten().min() != counts.iter().flatten().max())
+    step.replicas.iter().filter(|(service, _)| !step.is_steady(service))
+}
+
+/// The replicas that were wanted, or the ready ones in the results of earlier releases.
+pub(crate) fn wanted<'a>(step: &'a StepStats, service: &str) -> &'a [Option<u32>] {
+    step.wanted.get(service).or(step.replicas.get(service)).map_or(&[], Vec::as_slice)
 }
 
 /// Whether the load rises or falls in a stage. `None`: it stays as the previous stage left it.
@@ -63,7 +68,7 @@ pub(crate) fn of(step: &StepStats, replicas: &[Option<u32>], index: usize) -> Op
     Some(Reaction { first, last, delay, overshoot: if peak > first { peak - last } else { 0 } })
 }
 
-/// The result of runs with stages, as medians over each cell's runs.
+/// The result of runs with stages. Maxima are those of all of a cell's runs, and the rest are medians.
 pub(crate) fn answer(experiment: &Experiment, grid: &Grid) -> Vec<String> {
     let sentences = grid.places().filter_map(|(series, place)| of_cell(experiment, place, &grid.with(series, place)));
     let sentences: Vec<String> = sentences.collect();
@@ -77,32 +82,13 @@ pub(crate) fn answer(experiment: &Experiment, grid: &Grid) -> Vec<String> {
 fn of_cell(experiment: &Experiment, place: &CellRuns, with: &str) -> Option<String> {
     let runs = place.runs.iter().filter(|run| run.kind == Kind::Stages && run.doubts.is_empty());
     let steps: Vec<&StepStats> = runs.flat_map(|run| &run.steps).collect();
-    let typical = |of: &dyn Fn(&StepStats) -> Option<f64>| {
-        Some(median(&steps.iter().filter_map(|step| of(step)).collect::<Vec<_>>())?.value.round())
+    let first = steps.first()?;
+    let load = match first.users {
+        Some(users) => counted(users, "user"),
+        None => format!("{} requests per second", rate(Stage::peak(&first.stages))),
     };
-
-    let stages = &steps.first()?.stages;
-    let mut text = format!("At up to {} requests per second{with}, ", rate(Stage::peak(stages)));
-    let rise = (0..stages.len()).find(|index| rises(stages, *index) == Some(true));
-    let most = |(_, counts): &(&String, &Vec<Option<u32>>)| counts.iter().flatten().max().copied();
-    match steps.iter().flat_map(|step| scaled(step)).max_by_key(most) {
-        None => text.push_str("no service changed its number of replicas. "),
-        Some((service, _)) => {
-            let counts = |step: &StepStats| {
-                step.replicas.get(service).into_iter().flatten().flatten().copied().collect::<Vec<_>>()
-            };
-            let first = typical(&|step| counts(step).first().copied().map(f64::from))?;
-            let peak = typical(&|step| counts(step).into_iter().max().map(f64::from))?;
-            let last = typical(&|step| counts(step).last().copied().map(f64::from))?;
-            let (to, count) = if peak > first { ("to at most", peak) } else { ("to", last) };
-            text.push_str(&format!("{service} went from {first} {to} {}", counted(count as u64, "replica")));
-            let delay = |step: &StepStats| Some(of(step, step.replicas.get(service)?, rise?)?.delay? as f64);
-            if let Some(delay) = typical(&delay).filter(|_| steps.iter().all(|step| delay(step).is_some())) {
-                text.push_str(&format!(", beginning {delay} s after the load rose"));
-            }
-            text.push_str(". ");
-        }
-    }
+    let change = replica_change(&steps).unwrap_or_else(|| "no service was scaled".to_owned());
+    let mut text = format!("At up to {load}{with}, {change}. ");
     let total = |value: fn(&Requests) -> u64| count(steps.iter().map(|step| value(&step.requests)).sum());
     let runs = if steps.len() > 1 { format!(" in {} runs", steps.len()) } else { String::new() };
     text.push_str(&format!(
@@ -113,6 +99,47 @@ fn of_cell(experiment: &Experiment, place: &CellRuns, with: &str) -> Option<Stri
     if let Some(kept) = &experiment.limit {
         let met = steps.iter().filter(|step| step.held == Some(true)).count();
         text.push_str(&format!(" {met} of {} met {}.", counted(steps.len() as u64, "run"), limits::describe(kept)));
+    }
+    Some(text)
+}
+
+/// Describes the service that was scaled furthest. `None` if none was scaled.
+fn replica_change(steps: &[&StepStats]) -> Option<String> {
+    let counts = |step: &StepStats, service: &str| Vec::from_iter(wanted(step, service).iter().flatten().copied());
+    let mut peaks = Vec::new();
+    for step in steps {
+        for service in step.replicas.keys() {
+            let counts = counts(step, service);
+            if counts.iter().min() != counts.iter().max() {
+                peaks.push((counts.into_iter().max()?, service));
+            }
+        }
+    }
+    let (_, service) = peaks.into_iter().max()?;
+    let peak = steps.iter().flat_map(|step| counts(step, service)).max()?;
+    // `None` unless every run has the value.
+    let typical = |value: &dyn Fn(&StepStats) -> Option<u32>| {
+        let values: Option<Vec<f64>> = steps.iter().map(|step| value(step).map(f64::from)).collect();
+        Some(median(&values?)?.value.round() as u32)
+    };
+    let first = typical(&|step| counts(step, service).first().copied())?;
+    let last = typical(&|step| counts(step, service).pop())?;
+    let (to, count) = if peak > first { ("to at most", peak) } else { ("to", last) };
+    let mut text = format!("{service} went from {first} {to} {}", counted(count, "replica"));
+
+    let rise = (0..steps[0].stages.len()).find(|index| rises(&steps[0].stages, *index) == Some(true));
+    let delay = |step: &StepStats, replicas: &[Option<u32>]| Some(of(step, replicas, rise?)?.delay? as u32);
+    if let Some(decided) = typical(&|step| delay(step, wanted(step, service))) {
+        text.push_str(&format!(", beginning {decided} s after the load rose"));
+        if let Some(ready) = typical(&|step| delay(step, step.replicas.get(service)?))
+            && ready > decided
+        {
+            text.push_str(&format!("; more were ready after {ready} s"));
+        }
+    }
+    let most_ready = steps.iter().filter_map(|step| step.replicas.get(service)).flatten().flatten().max()?;
+    if *most_ready < peak {
+        text.push_str(&format!(", but no more than {most_ready} at a time became ready"));
     }
     Some(text)
 }

@@ -1,6 +1,9 @@
 //! The data that an experiment records.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -161,7 +164,7 @@ pub enum Kind {
     Rates,
     /// The fixed numbers of closed-loop users listed in the experiment file.
     Users,
-    /// A rate that changes over time.
+    /// A rate or a number of users that changes over time.
     Stages,
     /// A constant load, or stages, while faults were injected and removed.
     Faults,
@@ -169,6 +172,13 @@ pub enum Kind {
     Own,
     /// A custom generator while faults were injected.
     CustomFaults,
+}
+
+impl Kind {
+    /// Whether the experiment file says how much load the built-in generator sends, and there are no faults.
+    pub fn is_given_load(self) -> bool {
+        matches!(self, Self::Rates | Self::Users | Self::Stages)
+    }
 }
 
 /// One run, on a fresh stack, from deployment to removal.
@@ -203,9 +213,15 @@ pub struct Run {
     pub metrics: BTreeMap<String, f64>,
     /// Reasons why the measurements may be wrong. A run that has any is excluded from the statistics.
     pub doubts: Vec<String>,
+    /// Whether something outside the experiment is among those reasons, so that a repetition may succeed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_outside_cause: bool,
     /// Observations that may explain the measurements. They do not exclude the run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remarks: Vec<String>,
+    /// Remarks on what happened that the experiment did not cause, for the top of the report.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disturbances: Vec<String>,
 }
 
 /// The output of a user's custom generator.
@@ -250,6 +266,7 @@ pub struct Step {
     /// Requests per second, summed over all generators: the target, the highest of the stages, or the users' successful
     /// responses.
     pub rate: f64,
+    /// With stages, the highest number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub users: Option<u32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -280,12 +297,18 @@ pub struct Step {
     /// Empty in the results of earlier releases.
     #[serde(default)]
     pub usage: Usage,
-    /// For each service, the number of replicas that were up in each second. Only with stages, faults or a custom load.
+    /// The replicas that were ready. Earlier releases counted them only with stages, faults or a custom load.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub replicas: BTreeMap<String, Vec<Option<u32>>>,
+    pub replicas: ReplicaCounts,
+    /// The replicas that were wanted. Empty in the results of earlier releases.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub wanted: ReplicaCounts,
 }
 
-/// A period in which the rate changes linearly, or is constant. Rates are in requests per second.
+/// For each service, a number of replicas in each second. `None`: no controller responded within that second.
+pub type ReplicaCounts = BTreeMap<String, Vec<Option<u32>>>;
+
+/// A period in which the load changes linearly, or is constant. It is in requests per second, or in users.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Stage {
     pub from: f64,
@@ -294,6 +317,14 @@ pub struct Stage {
 }
 
 impl Stage {
+    pub fn constant(load: f64, seconds: f64) -> Self {
+        Self { from: load, to: load, seconds }
+    }
+
+    pub fn total_length(stages: &[Self]) -> Duration {
+        stages.iter().map(|stage| Duration::from_secs_f64(stage.seconds)).sum()
+    }
+
     pub fn peak(stages: &[Self]) -> f64 {
         stages.iter().map(|stage| stage.from.max(stage.to)).fold(0.0, f64::max)
     }

@@ -42,8 +42,13 @@ pub(crate) fn report(experiment: &Experiment, runs: &[RunStats], notes: &[String
         page.special("cause", &details.join(" "));
     }
     let quick = experiment.quick.then(|| "This was a quick run: for a reliable result, omit --quick.".to_owned());
-    let warnings: Vec<String> =
-        quick.into_iter().chain(missing(experiment, runs)).chain(caveats::all(experiment, runs)).collect();
+    let excluded = caveats::excluded(runs).map(|text| text + " The reasons are at the end.");
+    let warnings: Vec<String> = quick
+        .into_iter()
+        .chain(missing(experiment, runs))
+        .chain(excluded)
+        .chain(caveats::all(experiment, runs))
+        .collect();
     if !warnings.is_empty() {
         page.special("note", &warnings.join(" "));
     }
@@ -68,7 +73,7 @@ pub(crate) fn report(experiment: &Experiment, runs: &[RunStats], notes: &[String
 /// `has_same_limit`: whether all runs were measured against the limit of `experiment`.
 fn results(page: &mut Page, experiment: &Experiment, runs: &[RunStats], notes: &[String], has_same_limit: bool) {
     let grid = Grid::new(experiment, runs);
-    capacity::write(page, experiment, &grid, true);
+    capacity::write(page, experiment, Grid::scaling_curve(experiment, runs).as_ref().unwrap_or(&grid), true);
     batch::write(page, experiment, runs);
     latency::write(page, experiment, &grid);
     stages::write(page, experiment, &grid);
@@ -94,7 +99,7 @@ fn doubts(page: &mut Page, grid: &Grid, notes: &[String]) {
     }
     let (doubtful, remarkable) = (message_rows(grid, |run| &run.doubts), message_rows(grid, |run| &run.remarks));
     if notes.is_empty() && doubtful.is_empty() && remarkable.is_empty() {
-        page.text("No problems were found.");
+        page.text("No run was excluded, and none has a remark.");
     }
     if !doubtful.is_empty() {
         page.text("These runs are excluded from all medians, intervals and curves.");

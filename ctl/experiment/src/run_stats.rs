@@ -1,14 +1,14 @@
 //! Per-run statistics for the tables and reports. They omit the histograms, so even the longest experiment takes only a
 //! few megabytes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hdrhistogram::Histogram;
 use jiff::Timestamp;
 
 use crate::{
-    Cell, Event, Experiment, InjectedFault, Kind, Output, Run, Second, Stage, Step, Usage, imbalance,
-    number::{rate, time},
+    Cell, Event, Experiment, InjectedFault, Kind, Output, ReplicaCounts, Run, Second, Stage, Step, Usage, imbalance,
+    number::{listed, rate, time},
     record::{METHOD, TIMEOUT},
     statistics::{halves, percentile},
 };
@@ -33,6 +33,7 @@ pub(crate) struct RunStats {
     pub(crate) metrics: BTreeMap<String, f64>,
     pub(crate) doubts: Vec<String>,
     pub(crate) remarks: Vec<String>,
+    pub(crate) disturbances: Vec<String>,
     pub(crate) steps: Vec<StepStats>,
 }
 
@@ -48,7 +49,8 @@ pub(crate) struct StepStats {
     pub(crate) held: Option<bool>,
     pub(crate) inconclusive: bool,
     pub(crate) usage: Usage,
-    pub(crate) replicas: BTreeMap<String, Vec<Option<u32>>>,
+    pub(crate) replicas: ReplicaCounts,
+    pub(crate) wanted: ReplicaCounts,
     pub(crate) late: u64,
     pub(crate) busy: f64,
     pub(crate) requests: Requests,
@@ -108,12 +110,17 @@ impl RunStats {
             metrics: run.metrics.clone(),
             doubts: run.doubts.clone(),
             remarks: run.remarks.clone(),
+            disturbances: run.disturbances.iter().cloned().chain(busy_nodes(run)).collect(),
             steps: run.steps.iter().map(|step| StepStats::new(step, percentiles)).collect(),
         };
         // Runs of the earlier method have stored such remarks.
-        if run.method == METHOD && !matches!(run.kind, Kind::Stages | Kind::Faults | Kind::CustomFaults) {
-            figures.remarks.extend(run.steps.last().into_iter().flat_map(|step| imbalance::uneven_cpu(&step.usage)));
+        if run.method == METHOD
+            && !matches!(run.kind, Kind::Stages | Kind::Faults | Kind::CustomFaults)
+            && let Some(step) = figures.steps.last()
+        {
+            figures.remarks.extend(imbalance::uneven_cpu(&step.steady_usage()));
         }
+        figures.remarks.extend(figures.disturbances.clone());
         let drift = unsteady(&figures, percentiles);
         // The earlier method had no other sign of overload.
         if run.method < METHOD { &mut figures.doubts } else { &mut figures.remarks }.extend(drift);
@@ -147,9 +154,13 @@ impl RunStats {
         self.kind == Kind::Capacity && !self.steps.is_empty() && self.missed().is_none_or(is_far)
     }
 
-    /// The step whose throughput is the capacity.
+    /// The step whose throughput is the result: that of the capacity, or else that with the highest load.
     pub(crate) fn deciding_step(&self) -> Option<&StepStats> {
-        self.steps.iter().rfind(|step| Some(step.rate) == self.passed_rate)
+        if self.kind == Kind::Capacity {
+            self.steps.iter().rfind(|step| Some(step.rate) == self.passed_rate)
+        } else {
+            self.steps.iter().max_by(|a, b| a.users.cmp(&b.users).then(a.rate.total_cmp(&b.rate)))
+        }
     }
 
     pub(crate) fn requests(&self) -> (u64, u64) {
@@ -158,7 +169,36 @@ impl RunStats {
     }
 }
 
+fn busy_nodes(run: &Run) -> Option<String> {
+    let nodes = run.steps.iter().flat_map(|step| &step.usage.nodes).filter(|node| node.is_busy_with_other_work());
+    let names = Vec::from_iter(nodes.map(|node| node.name.clone()).collect::<BTreeSet<_>>());
+    (!names.is_empty()).then(|| {
+        format!(
+            "the CPUs of {} were busy, mostly with processes other than the stack's containers there",
+            listed(&names)
+        )
+    })
+}
+
 impl StepStats {
+    /// The ready and the wanted replicas of a service, in the seconds in which they were counted.
+    pub(crate) fn counts(&self, service: &str) -> [Vec<u32>; 2] {
+        [&self.replicas, &self.wanted]
+            .map(|counts| counts.get(service).into_iter().flatten().flatten().copied().collect())
+    }
+
+    /// Whether all replicas of the service were ready throughout.
+    pub(crate) fn is_steady(&self, service: &str) -> bool {
+        let counts = self.counts(service).concat();
+        counts.iter().min() == counts.iter().max()
+    }
+
+    /// The replicas that can be compared with each other. One that was not always ready had less work for that reason.
+    pub(crate) fn steady_usage(&self) -> Usage {
+        let replicas = self.usage.replicas.iter().filter(|replica| self.is_steady(&replica.service));
+        Usage { replicas: replicas.cloned().collect(), ..Usage::default() }
+    }
+
     fn new(step: &Step, percentiles: &[f64]) -> Self {
         let mut whole = Histogram::new(3).expect("three digits are few enough");
         let mut errors = BTreeMap::new();
@@ -189,6 +229,7 @@ impl StepStats {
             inconclusive: step.inconclusive,
             usage: step.usage.clone(),
             replicas: step.replicas.clone(),
+            wanted: step.wanted.clone(),
             late: step.late,
             busy: step.busy,
             requests: Requests::new(sent, errors, &whole, percentiles),

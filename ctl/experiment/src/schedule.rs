@@ -30,11 +30,6 @@ pub struct Pace {
     pub recovery: Duration,
 }
 
-/// Estimated time to deploy a stack and remove it again.
-const STACK_OVERHEAD: Duration = Duration::from_secs(12);
-/// Typical number of steps in a capacity search.
-const STEPS: u32 = 8;
-
 /// The Cartesian product of the values, with the last parameter changing fastest.
 pub fn cells(vary: &[Varied]) -> Vec<Cell> {
     vary.iter().fold(vec![Cell::new()], |cells, varied| {
@@ -90,18 +85,6 @@ impl Pace {
         faulted: Duration::from_secs(20),
         recovery: Duration::from_secs(10),
     };
-
-    /// Estimated duration of one run. `listed` is that of the rates, users or stages in the experiment file.
-    pub fn of(&self, kind: Kind, listed: Duration) -> Duration {
-        let measuring = match kind {
-            Kind::Capacity => self.step * STEPS,
-            Kind::Rates | Kind::Users | Kind::Stages => listed,
-            Kind::Faults => self.faulted + self.recovery,
-            // The duration of a custom generator is unknown.
-            Kind::Own | Kind::CustomFaults => return Duration::ZERO,
-        };
-        STACK_OVERHEAD + self.warm_up + measuring
-    }
 }
 
 #[cfg(test)]

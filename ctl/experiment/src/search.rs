@@ -5,7 +5,7 @@
 //! 3. Steps move away from it in growing strides, until one rate has passed and a higher one has missed.
 //! 4. The range between those is bisected.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use crate::{MAX_RATE, MAX_USERS, measured::Responses, record::Limit, schedule::Pace};
 
@@ -28,6 +28,8 @@ const LOWEST_LOAD: f64 = 0.05;
 /// Below this rate, a step is lengthened to have as many requests, by up to the factor.
 const AMPLE_RATE: f64 = 50.0;
 const MAX_STEP_FACTOR: u32 = 6;
+/// How many steps a search usually takes, including repeated ones.
+const USUAL_STEPS: Range<u32> = 4..16;
 /// The result exceeds the true maximum by more than the tolerance only after this many standard deviations of luck.
 const TOLERANCE: f64 = 0.02;
 const DEVIATIONS: f64 = 3.0;
@@ -87,6 +89,11 @@ impl<'a> Search<'a> {
             has_failures: false,
             completions: Vec::new(),
         }
+    }
+
+    /// The expected duration of the steps, which are longer for slower services.
+    pub fn expected_duration(pace: Pace) -> Range<Duration> {
+        pace.step * USUAL_STEPS.start..pace.step * USUAL_STEPS.end * MAX_STEP_FACTOR
     }
 
     /// `None` when the search is finished.

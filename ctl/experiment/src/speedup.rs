@@ -1,8 +1,9 @@
-//! The speed-up and efficiency of a batch job.
+//! The speed-up and efficiency of more replicas or nodes.
 
 use crate::{
     Best, Experiment, Metric, Scaling,
     grid::{CellRuns, Grid, Series},
+    levels::Level,
     number::{capitalized, share, times},
     run_stats::RunStats,
     statistics::{Interval, Ratio, serial_fraction},
@@ -10,6 +11,9 @@ use crate::{
 
 /// Ordinary scatter does not explain a higher efficiency.
 const MAX_PLAUSIBLE_EFFICIENCY: f64 = 1.2;
+
+/// A step has kept up if it completed this fraction of its requests. The last ones are still in flight at its end.
+const MIN_COMPLETED: f64 = 0.95;
 
 /// One cell, relative to the lowest count of its series that has a result.
 pub(crate) struct Speedup<'a> {
@@ -35,15 +39,18 @@ pub(crate) fn run_times<'a>(experiment: &'a Experiment, runs: &'a [RunStats]) ->
 }
 
 /// Empty unless two counts have a result.
-pub(crate) fn speedups<'a>(series: &'a Series, scaling: Scaling) -> Vec<Speedup<'a>> {
+pub(crate) fn speedups<'a>(series: &'a Series, scaling: Scaling, best: Best) -> Vec<Speedup<'a>> {
     let measured: Vec<_> = series.measured().collect();
     let [(lowest, baseline), _, ..] = measured[..] else { return Vec::new() };
     let speedups = measured.into_iter().filter_map(|(count, place)| {
-        let Ratio { value, interval } = baseline.ratio(place)?;
+        let Ratio { value, interval } = match best {
+            Best::High => place.ratio(baseline)?,
+            Best::Low => baseline.ratio(place)?,
+        };
         let interval = interval.filter(|it| count != lowest && it.high.is_finite());
-        let factors = match scaling {
-            Scaling::Strong => [1.0, lowest / count],
-            Scaling::Weak => [count / lowest, 1.0],
+        let factors = match (scaling, best) {
+            (Scaling::Weak, Best::Low) => [count / lowest, 1.0],
+            _ => [1.0, lowest / count],
         };
         let [speedup, efficiency] = factors.map(|factor| Ratio {
             value: value * factor,
@@ -56,20 +63,34 @@ pub(crate) fn speedups<'a>(series: &'a Series, scaling: Scaling) -> Vec<Speedup<
 
 /// The result of each series at its highest count.
 pub(crate) fn sentences(experiment: &Experiment, runs: &[RunStats]) -> Vec<String> {
-    let grid = run_times(experiment, runs);
+    let (grid, scaling) = match (experiment.scaling, Grid::scaling_curve(experiment, runs)) {
+        (Some(scaling), _) => (run_times(experiment, runs), scaling),
+        (None, Some(grid)) => (grid, Scaling::Strong),
+        (None, None) => return Vec::new(),
+    };
     let sentence = |series: &Series| {
-        let scaling = experiment.scaling?;
-        let all = speedups(series, scaling);
+        let all = speedups(series, scaling, grid.best());
         let (baseline, last) = (grid.axis?.short(all.first()?.count), all.last()?);
         let points: Vec<_> = all.iter().map(|it| (it.count, it.speedup.value)).collect();
-        let serial = serial_fraction(&points).filter(|_| scaling == Scaling::Strong);
+        let serial = if experiment.scaling == Some(Scaling::Strong) { serial_fraction(&points) } else { None };
         let serial = serial.map(|serial| format!(" Amdahl's serial fraction is about {:.1} %.", 100.0 * serial));
         let (with, name) = (capitalized(grid.with(series, last.place).trim_start()), scaling.speedup_name());
         let (speedup, efficiency) = (times(last.speedup.value), share(last.efficiency.value));
         let text = format!("{with}, the {name} over {baseline} is {speedup}, and the efficiency {efficiency}.");
-        Some(text + &serial.unwrap_or_default())
+        let bound = if is_bound_by_rate(last.place) { " The offered rate limits that result." } else { "" };
+        Some(text + bound + &serial.unwrap_or_default())
     };
     grid.series.iter().filter_map(sentence).collect()
+}
+
+/// Whether the cell kept up with a given rate, so that more replicas could not have completed more.
+fn is_bound_by_rate(place: &CellRuns) -> bool {
+    let level = Level::deciding(place);
+    let keeps_up = level.steps.iter().all(|step| {
+        step.throughput
+            .is_some_and(|completed| completed * step.seconds.len() as f64 >= MIN_COMPLETED * step.requests.sent as f64)
+    });
+    place.kind.is_given_load() && !level.is_closed_loop() && keeps_up
 }
 
 pub(crate) fn superlinear_hint(efficiencies: impl IntoIterator<Item = f64>) -> Option<String> {

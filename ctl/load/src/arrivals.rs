@@ -10,6 +10,9 @@ use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use roster_experiment::Stage;
 
+/// A ramp changes the number of users at most this often, which bounds the memory.
+const MAX_CHANGES_PER_RAMP: f64 = 1000.0;
+
 /// Ascending offsets from the start: a Poisson process conditioned on an exact request count in each stage, as if many
 /// independent users sent the requests. The same seed gives the same times.
 #[derive(Clone, Debug)]
@@ -64,14 +67,34 @@ pub(super) struct Users {
     think: Duration,
     /// When each user who is thinking sends again.
     thinking: BinaryHeap<Reverse<Instant>>,
+    /// The future values of `wanted`, each with its start.
+    changes: VecDeque<(Instant, u32)>,
+    wanted: u32,
+    /// Includes the users above `wanted`, who leave instead of sending.
+    present: u32,
 }
 
 impl Users {
-    /// All begin by thinking, so that they do not send at the same moment.
-    pub(super) fn new(count: u32, think: Duration, start: Instant, seed: u64) -> Self {
-        let mut users = Self { rng: ChaCha8Rng::seed_from_u64(seed), think, thinking: BinaryHeap::new() };
-        (0..count).for_each(|_| users.think_from(start));
-        users
+    /// The stages give numbers of users.
+    pub(super) fn new(stages: &[Stage], think: Duration, mut start: Instant, seed: u64) -> Self {
+        let mut changes = VecDeque::new();
+        for Stage { from, to, seconds } in stages {
+            let steps = (to - from).abs().min(MAX_CHANGES_PER_RAMP);
+            for step in (0..=steps as u32).map(f64::from) {
+                let count = from + (to - from) * step / steps.max(1.0);
+                changes
+                    .push_back((start + Duration::from_secs_f64(seconds * step / (steps + 1.0)), count.round() as u32));
+            }
+            start += Duration::from_secs_f64(*seconds);
+        }
+        Self {
+            rng: ChaCha8Rng::seed_from_u64(seed),
+            think,
+            thinking: BinaryHeap::new(),
+            changes,
+            wanted: 0,
+            present: 0,
+        }
     }
 
     pub(super) fn think_from(&mut self, now: Instant) {
@@ -79,13 +102,31 @@ impl Users {
         self.thinking.push(Reverse(now + time));
     }
 
+    /// When a user next stops thinking, or the number of users changes.
     pub(super) fn next(&self) -> Option<Instant> {
-        self.thinking.peek().map(|Reverse(at)| *at)
+        let change = self.changes.front().map(|(at, _)| *at);
+        self.thinking.peek().map(|Reverse(at)| *at).into_iter().chain(change).min()
     }
 
-    /// Records that the next user has sent a request.
-    pub(super) fn sent(&mut self) {
+    /// Moves past [`Self::next`], and returns whether a request is due then.
+    pub(super) fn advance(&mut self) -> bool {
+        if let Some(&(at, wanted)) = self.changes.front()
+            && Some(at) == self.next()
+        {
+            self.changes.pop_front();
+            self.wanted = wanted;
+            // New users begin by thinking, so that they do not send at the same moment.
+            while self.present < wanted {
+                self.present += 1;
+                self.think_from(at);
+            }
+            return false;
+        }
         self.thinking.pop();
+        // If the first users to stop thinking all left, no request would be sent for a while.
+        let leaves = self.present > self.wanted && self.rng.random_range(0..self.present) >= self.wanted;
+        self.present -= u32::from(leaves);
+        !leaves
     }
 }
 
@@ -106,9 +147,34 @@ mod tests {
     }
 
     #[test]
+    fn the_users_follow_steps_pauses_and_ramps() {
+        let stages = [(4000.0, 4000.0, 1.0), (1000.0, 1000.0, 1.0), (0.0, 0.0, 1.0), (0.0, 4000.0, 2.0)];
+        let start = Instant::now();
+        let mut users = Users::new(
+            &stages.map(|(from, to, seconds)| Stage { from, to, seconds }),
+            Duration::from_secs(1),
+            start,
+            7,
+        );
+        let mut requests = [0_u32; 5];
+        while let Some(due) = users.next()
+            && let Some(count) = requests.get_mut((due - start).as_secs() as usize)
+        {
+            if users.advance() {
+                *count += 1;
+                users.think_from(due);
+            }
+        }
+        for (count, expected) in requests.into_iter().zip([4000, 1000, 0, 1000, 3000]) {
+            assert!(count.abs_diff(expected) <= expected / 10, "{requests:?}");
+        }
+    }
+
+    #[test]
     fn users_think_for_the_mean_time() {
         let start = Instant::now();
-        let users = Users::new(10_000, Duration::from_secs(2), start, 7);
+        let mut users = Users::new(&[Stage::constant(10_000.0, 1.0)], Duration::from_secs(2), start, 7);
+        users.advance();
         let mean = users.thinking.iter().map(|Reverse(at)| *at - start).sum::<Duration>() / 10_000;
         assert!((mean.as_secs_f64() - 2.0).abs() < 0.1, "{mean:?}");
     }

@@ -7,7 +7,7 @@ use std::{
 
 use clap::{ArgGroup, CommandFactory, Parser, error::ErrorKind};
 use http::Method;
-use roster_experiment::{MAX_URLS, MAX_USERS, Stage};
+use roster_experiment::{MAX_URLS, MAX_USERS, Stage, StatusPattern};
 use roster_model::units;
 
 use super::{
@@ -70,6 +70,9 @@ pub(super) struct Cli {
     /// Closed loop: this many users each wait for a response, think, and send again
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_USERS)), group = "load")]
     users: Option<u32>,
+    /// A constant number of users or a linear ramp, and its duration, such as 20:10s or 0-20:1m; may be repeated
+    #[arg(long = "user-stage", value_name = "N[-N]:TIME", value_parser = user_stage, group = "load", conflicts_with = "span")]
+    user_stages: Vec<Stage>,
     /// A user's mean think time, which is exponentially distributed [default: none]
     #[arg(long, value_name = "TIME", value_parser = think, conflicts_with_all = ["rate", "stages"])]
     think: Option<Duration>,
@@ -88,6 +91,9 @@ pub(super) struct Cli {
     /// Response timeout, at most 60s
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = timeout)]
     timeout: Duration,
+    /// The statuses that count as success. Redirects are not followed
+    #[arg(long, value_name = "STATUS,...", value_delimiter = ',', default_value = "2xx,304")]
+    statuses: Vec<StatusPattern>,
     /// Random seed, to repeat the arrival times of an earlier run [default: random]
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
@@ -138,6 +144,14 @@ fn stage(text: &str) -> Result<Stage, String> {
     Ok(Stage { from: rate(from)?, to: rate(to)?, seconds: duration(time)?.as_secs_f64() })
 }
 
+fn user_stage(text: &str) -> Result<Stage, String> {
+    let is_count = |users: f64| users.fract() == 0.0 && users <= f64::from(MAX_USERS);
+    match stage(text) {
+        Ok(stage) if is_count(stage.from) && is_count(stage.to) => Ok(stage),
+        _ => Err(format!("write up to {MAX_USERS} users and a duration, such as 20:10s or 0-20:1m")),
+    }
+}
+
 fn think(text: &str) -> Result<Duration, String> {
     let time = units::duration_argument(text).ok().filter(|time| *time <= MAX_START_AHEAD);
     time.ok_or_else(|| "write a duration of at most a day, such as 500ms or 2s".to_owned())
@@ -156,7 +170,7 @@ fn body(text: &str) -> Result<Body, String> {
 
 impl Cli {
     pub(super) fn has_users(&self) -> bool {
-        self.users.is_some()
+        !self.closed_loop().is_empty()
     }
 
     pub(super) fn urls(&self) -> String {
@@ -195,19 +209,31 @@ impl Cli {
     /// Empty for a closed loop.
     fn open_loop(&self) -> Vec<Stage> {
         match self.rate {
-            Some(Rate::PerSecond(rate)) => vec![Stage { from: rate, to: rate, seconds: self.span.as_secs_f64() }],
+            Some(Rate::PerSecond(rate)) => vec![Stage::constant(rate, self.span.as_secs_f64())],
             _ => self.stages.clone(),
+        }
+    }
+
+    /// The numbers of users. Empty with a rate.
+    fn closed_loop(&self) -> Vec<Stage> {
+        match self.users {
+            Some(users) => vec![Stage::constant(users.into(), self.span.as_secs_f64())],
+            None => self.user_stages.clone(),
         }
     }
 
     /// The limits of the pool for a URL that gets this share of the requests.
     fn limits(&self, share: f64) -> Limits {
-        let (fewest, most) = match (self.rate, self.users) {
+        let users = self.closed_loop();
+        let (fewest, most) = match (self.rate, users.first()) {
             (Some(Rate::Max), _) => {
                 let most = self.connections.unwrap_or(CLOSED_LOOP_CONNECTIONS);
                 (most, most)
             }
-            (_, Some(users)) => (users.min(MIN_POOL_BOUNDS.1), self.connections.unwrap_or(users)),
+            (_, Some(first)) => (
+                (first.from as u32).clamp(1, MIN_POOL_BOUNDS.1),
+                self.connections.unwrap_or(Stage::peak(&users).max(1.0) as u32),
+            ),
             _ => {
                 let fewest = (Stage::peak(&self.open_loop()) / RATE_PER_CONNECTION) as u32;
                 (
@@ -222,13 +248,16 @@ impl Cli {
 
     pub(super) fn plan(&self) -> Result<Plan, Error> {
         let (start, seed, stages) = (self.start()?, self.seed.unwrap_or_else(random), self.open_loop());
-        let load = match (self.rate, self.users) {
-            (Some(Rate::Max), _) => Load::Closed(self.limits(1.0).most),
-            (_, Some(users)) => Load::Users(Box::new(Users::new(users, self.think.unwrap_or_default(), start, seed))),
+        let load = match self.rate {
+            Some(Rate::Max) => Load::Closed(self.limits(1.0).most),
+            _ if self.has_users() => {
+                Load::Users(Box::new(Users::new(&self.closed_loop(), self.think.unwrap_or_default(), start, seed)))
+            }
             _ => Load::Open(Box::new(Arrivals::new(&stages, seed))),
         };
-        let staged = self.stages.iter().map(|stage| Duration::from_secs_f64(stage.seconds)).reduce(|a, b| a + b);
-        Ok(Plan { load, start, span: staged.unwrap_or(self.span), timeout: self.timeout, seed })
+        let staged = Stage::total_length(&self.stages) + Stage::total_length(&self.user_stages);
+        let span = if staged.is_zero() { self.span } else { staged };
+        Ok(Plan { load, start, span, timeout: self.timeout, statuses: self.statuses.clone(), seed })
     }
 
     fn start(&self) -> Result<Instant, Error> {
@@ -274,6 +303,8 @@ mod tests {
             (["--rate", "many"], "write a number of requests per second, or max"),
             (["--for", "0s"], "write a duration such as"),
             (["--stage", "500"], "write RATE:TIME"),
+            (["--user-stage", "1.5:1s"], "write up to 50000 users"),
+            (["--statuses", "200,ok"], "write a status from 200 to 599"),
             (["--think", "1s"], "required arguments"),
             (["--timeout", "2m"], "latencies are measured up to 60s"),
             (["--connections", "0"], "0 is not in 1..=50000"),

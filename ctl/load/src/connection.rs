@@ -97,7 +97,10 @@ impl Connection {
                 Ok(0) => return self.reader.end().map(Some).ok_or(Failure::Closed),
                 Ok(length) => {
                     if let Some(answer) = self.reader.read(&buffer[..length]).map_err(Failure::Malformed)? {
-                        let keeps = answer.keeps && !is_closed && self.written == request.bytes.len();
+                        let keeps = answer.keeps
+                            && !request.closes_connection
+                            && !is_closed
+                            && self.written == request.bytes.len();
                         return Ok(Some(HttpResponse { keeps, ..answer }));
                     }
                     // A short read drained the socket; more data will trigger another event.

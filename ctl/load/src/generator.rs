@@ -16,7 +16,7 @@ use nix::time::{ClockId, clock_gettime};
 use rand::distr::{Distribution, weighted::WeightedIndex};
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use roster_experiment::{
-    Second,
+    Second, StatusPattern,
     line::{End, SATURATED_GENERATOR},
 };
 
@@ -111,6 +111,8 @@ pub(super) struct Plan {
     pub(super) span: Duration,
     /// Measured from a request's due time.
     pub(super) timeout: Duration,
+    /// The statuses of successful responses.
+    pub(super) statuses: Vec<StatusPattern>,
     /// For the choice of URLs.
     pub(super) seed: u64,
 }
@@ -131,6 +133,7 @@ pub(super) struct Generator {
     /// No request is due after this time.
     end: Instant,
     timeout: Duration,
+    statuses: Vec<StatusPattern>,
     poll: Poll,
     alarm: Alarm,
     queues: Vec<UrlQueue>,
@@ -167,6 +170,7 @@ impl Generator {
             start: plan.start,
             end: plan.start + plan.span,
             timeout: plan.timeout,
+            statuses: plan.statuses,
             poll,
             alarm,
             queues,
@@ -239,10 +243,14 @@ impl Generator {
                 Load::Open(_) | Load::Users(_) => match self.next.filter(|due| *due <= now) {
                     None => break,
                     Some(due) => {
-                        if let Load::Users(users) = &mut self.load {
-                            users.sent();
-                        }
+                        let is_request = match &mut self.load {
+                            Load::Users(users) => users.advance(),
+                            _ => true,
+                        };
                         self.next = self.next_arrival();
+                        if !is_request {
+                            continue;
+                        }
                         self.late.saturating_record(micros(now - due));
                         due
                     }
@@ -346,8 +354,9 @@ impl Generator {
         match news {
             PoolEvent::None => {}
             PoolEvent::Answered { due, status } => {
-                self.tally.answer(due, status, now - due);
-                if now <= self.end && Failure::of_status(status).is_none() {
+                let is_success = self.statuses.iter().any(|pattern| pattern.matches(status));
+                self.tally.answer(due, (!is_success).then_some(Failure::Status(status)), now - due);
+                if now <= self.end && is_success {
                     let second = (now - self.start).as_secs() as usize;
                     self.completions.resize(second + 1, 0);
                     self.completions[second] += 1;

@@ -89,6 +89,13 @@ impl FromStr for Url {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Header(HeaderName, HeaderValue);
 
+impl Header {
+    fn closes_connection(&self) -> bool {
+        let mut options = self.1.as_bytes().split(|byte| *byte == b',');
+        self.0 == header::CONNECTION && options.any(|option| option.trim_ascii().eq_ignore_ascii_case(b"close"))
+    }
+}
+
 impl FromStr for Header {
     type Err = String;
 
@@ -108,6 +115,8 @@ impl FromStr for Header {
 pub(super) struct Request {
     pub(super) bytes: Vec<u8>,
     pub(super) has_method_head: bool,
+    /// It has `Connection: close`, which the response need not repeat.
+    pub(super) closes_connection: bool,
     /// For HTTPS.
     pub(super) tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
 }
@@ -141,7 +150,12 @@ impl Request {
             Host::Name(name) => ServerName::try_from(name.clone()).unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
         };
         let tls = url.tls.then(|| (roster_tls::unverified::client_config(), name));
-        Self { bytes, has_method_head: *method == Method::HEAD, tls }
+        Self {
+            bytes,
+            has_method_head: *method == Method::HEAD,
+            closes_connection: headers.iter().any(Header::closes_connection),
+            tls,
+        }
     }
 }
 

@@ -33,14 +33,6 @@ pub(super) enum Failure {
     System(i32),
 }
 
-impl Failure {
-    /// Classifies the status of a complete response. Redirects are not followed, so they count as failures.
-    pub(super) fn of_status(status: u16) -> Option<Self> {
-        const NOT_MODIFIED: u16 = 304;
-        (!(200..300).contains(&status) && status != NOT_MODIFIED).then_some(Self::Status(status))
-    }
-}
-
 impl From<&io::Error> for Failure {
     fn from(error: &io::Error) -> Self {
         match error.raw_os_error().map(Errno::from_raw) {
@@ -138,10 +130,10 @@ impl Tally {
         second.awaited += 1;
     }
 
-    /// Records a response with this status that arrived `after` the request's due time.
-    pub(super) fn answer(&mut self, due: Instant, status: u16, after: Duration) {
+    /// Records a response that arrived `after` the request's due time.
+    pub(super) fn answer(&mut self, due: Instant, failure: Option<Failure>, after: Duration) {
         self.answered += 1;
-        match Failure::of_status(status) {
+        match failure {
             Some(failure) => self.fail(due, due, failure),
             None => {
                 let second = self.second(due);
@@ -193,8 +185,8 @@ mod tests {
         for millis in [100, 900, 3100] {
             tally.due(at(millis));
         }
-        tally.answer(at(3100), 200, Duration::from_millis(1));
-        tally.answer(at(100), 503, Duration::from_millis(1));
+        tally.answer(at(3100), None, Duration::from_millis(1));
+        tally.answer(at(100), Some(Failure::Status(503)), Duration::from_millis(1));
         assert!(tally.take(at(5000)).is_none(), "a request of the first second is awaited");
         tally.fail(at(900), at(2500), Failure::Timeout);
         assert!(tally.take(at(999)).is_none(), "the first second is not over");

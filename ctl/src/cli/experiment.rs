@@ -33,7 +33,9 @@ the same command again to resume.
 
 The nodes supply the built-in generator. Set ROSTER_LOAD to the path of another build to use that instead.
 
-Exit codes: 1 if the first run fails. 3 if a later run of your own load fails, a metric misses its `min` or `max`, or a \
+A run that something outside the experiment disturbs, such as a failed node, is excluded and tried up to three times.
+
+Exit codes: 1 if the first run fails. 3 if a later run of your own load fails, a run stays disturbed, a metric misses its `min` or `max`, or a \
 `rate`, `users` or `stages` does not meet the `limit`.
 
 Examples:

@@ -6,11 +6,12 @@
 mod cells;
 mod collect;
 mod custom_load;
+mod disturbances;
 mod driver;
+mod duration;
 mod faults;
 mod generators;
 mod image;
-
 mod inputs;
 mod isolation;
 mod links;
@@ -18,6 +19,7 @@ mod load_service;
 mod lock;
 mod measuring;
 mod nodes;
+mod observation;
 mod output;
 mod progress;
 mod report;
@@ -27,6 +29,7 @@ mod usage;
 use std::{
     collections::BTreeSet,
     fs,
+    ops::Range,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -48,6 +51,9 @@ use crate::{
     error::{Error, Outcome},
     render::counted,
 };
+
+/// How often a run is tried while something outside the experiment disturbs it.
+const MAX_ATTEMPTS: u32 = 3;
 
 pub(super) async fn run(args: cli::Experiment, connect_options: &ConnectOptions) -> Result<Outcome, Error> {
     match args {
@@ -88,7 +94,7 @@ impl Plan {
             Some(Shape::Search) => Kind::Capacity,
             Some(Shape::Rates(_)) => Kind::Rates,
             Some(Shape::Users { .. }) => Kind::Users,
-            Some(Shape::Stages(_)) => Kind::Stages,
+            Some(Shape::Stages { .. }) => Kind::Stages,
         }
     }
 
@@ -129,17 +135,8 @@ impl Plan {
         roster_experiment::runs(&cells, self.kind(), self.pace.repetitions, with_faults, seed)
     }
 
-    /// The estimated duration of a run.
-    fn time_of(&self, run: &Planned) -> Duration {
-        let steps = |count: usize| self.pace.step.mul_f64(count as f64);
-        let listed = match http(&self.cells.get(&run.cell).definition).map(|http| &http.shape) {
-            None | Some(Shape::Search) => Duration::ZERO,
-            Some(Shape::Rates(rates)) => steps(rates.len()),
-            Some(Shape::Users { counts, .. }) => steps(counts.len()),
-            Some(Shape::Stages(stages)) => Duration::from_secs_f64(stages.iter().map(|stage| stage.seconds).sum()),
-        };
-        // The runs of a custom load, whose length is not known, count equally in the remaining time.
-        self.pace.of(run.kind, listed).max(Duration::from_secs(1))
+    fn estimate(&self, run: &Planned) -> Range<Duration> {
+        duration::estimate(&self.cells.get(&run.cell).definition, run.kind, self.pace)
     }
 }
 
@@ -233,7 +230,7 @@ async fn measure(args: &RunExperiment, connect_options: &ConnectOptions) -> Resu
         };
         let mut interrupt = Interrupt::listen()?;
         let lock = Lock::take(connect_options, &plan.stack, &plan.directory, experiment.seed).await?;
-        let mut progress = Progress::new(left.iter().map(|run| plan.time_of(run)).sum());
+        let mut progress = Progress::new(left.iter().map(|run| plan.estimate(run).end).sum());
         let ended = interrupt.or(run_all(&plan, &driver, &planned, &mut directory, &mut runs, &mut progress)).await;
         clean_up(&driver, &plan.stack, lock, &progress).await;
         if ended.transpose()?.is_none() {
@@ -263,35 +260,34 @@ async fn run_all(
 
     // Not `runs.len()`, which includes the excluded runs that are repeated.
     for (number, next) in (planned.len() - left.len() + 1..).zip(left) {
-        let mut others = lock::other_experiments(driver.connect_options, &plan.stack).await?;
-        for other in &others {
-            progress.warn(&format!("{other} is running too, which can distort the results of both"));
+        for attempt in 1..=MAX_ATTEMPTS {
+            let run = driver.run(next, runs, plan.cells.get(&next.cell), progress).await?;
+            directory.add(&run).map_err(refused)?;
+            directory.publish().map_err(refused)?;
+            let what = format!(
+                "run {number} of {}  {}  {}",
+                planned.len(),
+                plan.cells.name(&run.cell),
+                result(driver.experiment, &run)
+            );
+            let is_repeated = run.has_outside_cause && attempt < MAX_ATTEMPTS;
+            runs.push(run);
+            progress.now("removing the stack");
+            let cleared = driver.clear(plan.stack.as_str()).await;
+            if is_repeated {
+                progress.extend(plan.estimate(next).end);
+            }
+            progress.done(&what, &runs[runs.len() - 1], plan.estimate(next).end);
+            cleared?;
+            if !is_repeated {
+                break;
+            }
         }
-        let mut run = driver.run(next, runs, plan.cells.get(&next.cell), progress).await?;
-        match lock::other_experiments(driver.connect_options, &plan.stack).await {
-            Ok(later) => others.extend(later),
-            // The finished run must still be recorded.
-            Err(error) => progress.warn(&format!("cannot check for other experiments: {error}")),
-        }
-        run.remarks.extend(others.iter().map(|other| format!("{other} ran at the same time")));
-        directory.add(&run).map_err(refused)?;
-        directory.publish().map_err(refused)?;
-        let what = format!(
-            "run {number} of {}  {}  {}",
-            planned.len(),
-            plan.cells.name(&run.cell),
-            result(driver.experiment, &run)
-        );
-        runs.push(run);
         let run = &runs[runs.len() - 1];
-        progress.now("removing the stack");
-        let cleared = driver.clear(plan.stack.as_str()).await;
-        progress.done(&what, run, plan.time_of(next));
-        cleared?;
         // When the command is repeated, a combination that always fails must not keep the others from being tried.
         let has_untried =
             runs.len() > 1 && planned.iter().any(|planned| runs.iter().all(|run| run.cell != planned.cell));
-        if run.kind == Kind::Own && !has_untried && !runs.iter().any(Run::is_valid) {
+        if run.kind == Kind::Own && !run.has_outside_cause && !has_untried && !runs.iter().any(Run::is_valid) {
             return Err(Error::Refused(format!(
                 "the first run failed, so the experiment stops: correct the files, and run the same command again. The \
                  output is in {}",
@@ -328,8 +324,11 @@ fn check_isolation(cells: &Cells, deployed: &Deployed) -> Result<(), Error> {
 }
 
 fn announced(plan: &Plan, left: &[&Planned], all: usize, nodes: &Nodes) -> String {
-    let time: Duration = left.iter().map(|run| plan.time_of(run)).sum();
-    let time = if plan.kind() == Kind::Own { String::new() } else { format!(", about {}", HumanDuration(time)) };
+    let estimates = || left.iter().map(|run| plan.estimate(run));
+    let [shortest, longest] = [estimates().map(|range| range.start).sum(), estimates().map(|range| range.end).sum()]
+        .map(duration::rounded)
+        .map(HumanDuration);
+    let time = if plan.kind() == Kind::Own { String::new() } else { format!(", about {shortest} to {longest}") };
     let from = match nodes.are_apart {
         true => format!("load from {}", nodes.generators.join(", ")),
         false => {

@@ -53,3 +53,26 @@ fn a_killed_experiment_leaves_no_node_drained() {
     until_h2_is("Active");
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_foreign_fault_or_a_failed_node_excludes_a_run() {
+    let cluster = TestCluster::up(3, 1);
+    cluster.ok(&["node", "label", "h3", "role=load"]);
+    cluster.spec("services: {web: {image: roster-hello, init: true, deploy: {replicas: 2}}}");
+    cluster.ok(&["fault", "slow", "h1", "h2", "--rate=10mbit", "--for=5m"]);
+    Experiment::new(&cluster, "slow").run(JOB, 3, &[" was active: ", "disturbed in every attempt"]);
+    cluster.ok(&["fault", "end", "--all"]);
+
+    let experiment = Experiment::new(&cluster, "lost");
+    let running =
+        experiment.spawn("spec: spec.yaml\nload: {image: roster-hello, command: [sleep, '8'], from: role=load}");
+    cluster.until_running(3);
+    cluster.kill("h2");
+    assert_eq!(running.wait(), Some(0));
+    let runs = experiment.results.table("runs.csv");
+    assert!(runs.len() == 2 && runs[0]["doubts"].contains("node h2") && runs[1]["valid"] == "true", "{runs:?}");
+    assert!(experiment.results.text("report.html").contains("In 1 of 1 valid run, node h2 was no longer available."));
+    cluster.start("h2");
+    cluster.down();
+}

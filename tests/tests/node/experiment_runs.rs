@@ -169,6 +169,32 @@ fn experiments_of_two_projects_run_at_once_and_say_so() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_run_that_a_user_disturbs_is_excluded_and_repeated() {
+    let cluster = Cluster::start();
+    write_bench(&cluster, WAIT_FOR_FILE);
+    fs::write(cluster.path("web.yaml"), WEB).unwrap();
+    let file = BENCH.replace("spec.yaml", "[spec.yaml, web.yaml]");
+    for (command, reason) in [
+        (&["scale", "web=2"][..], "web is scaled from 1 to 2"),
+        (&["kill", "web.1"], "web.1 got the signal"),
+        (&["restart", "web"], "is being restarted"),
+        (&["fault", "squeeze", "web.1", "--cpus=0.5", "--for=1s"], " begins: "),
+    ] {
+        let experiment = Experiment::new(&cluster, command[0]);
+        let running = experiment.spawn(&file);
+        cluster.until_running(2);
+        cluster.ok(command);
+        fs::write(cluster.path("control/finish"), "").unwrap();
+        assert_eq!(running.wait(), Some(0));
+        let runs = experiment.results.table("runs.csv");
+        assert!(runs.len() == 2 && runs[0]["doubts"].contains(reason) && runs[1]["valid"] == "true", "{runs:?}");
+        fs::remove_file(cluster.path("control/finish")).unwrap();
+    }
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_second_user_is_told_who_runs_the_experiment() {
     let cluster = Cluster::start();
     let [first, second] = ["first", "second"].map(|results| Experiment::new(&cluster, results));
@@ -293,7 +319,7 @@ volumes: {data: {}}
     cluster.spec(&spec.replace("CODE", "2"));
     experiment.run(BENCH, 1, &["fill.1", "is Failed", "exited with code 2"]);
     cluster.spec(&spec.replace("CODE", "0"));
-    experiment.run(BENCH, 0, &["worker.1 exited and restarted"]);
+    experiment.run(BENCH, 0, &["worker.1 exited under the load"]);
     assert_eq!(number(&experiment.results.table("runs.csv")[0]["tps"]), 1.0);
     cluster.down();
 }

@@ -20,7 +20,7 @@ const MIN_Y_LABEL_WIDTH: f64 = 50.0;
 ///
 /// `stacked` are all plots of its figure. They get the same margins, so that their horizontal axes align.
 pub(crate) fn draw(plot: &Plot, stacked: &[Plot]) -> String {
-    let height = |tall: f64| if plot.low { tall * 0.58 } else { tall };
+    let height = |tall: f64| if plot.low { tall * 0.75 } else { tall };
     let wide = Canvas::new(plot, stacked, "wide", 760.0, height(370.0)).draw(plot);
     let narrow = Canvas::new(plot, stacked, "narrow", 360.0, height(320.0)).draw(plot);
     format!("{wide}\n{narrow}\n")
@@ -28,7 +28,7 @@ pub(crate) fn draw(plot: &Plot, stacked: &[Plot]) -> String {
 
 /// Draws the plot as an SVG document with this style sheet. It has no caption, so a legend explains its marks.
 pub(crate) fn standalone(plot: &Plot, style: &str) -> String {
-    let mut canvas = Canvas::new(plot, std::slice::from_ref(plot), "wide", 640.0, if plot.low { 240.0 } else { 370.0 });
+    let mut canvas = Canvas::new(plot, std::slice::from_ref(plot), "wide", 640.0, if plot.low { 280.0 } else { 370.0 });
     canvas.contents(plot);
     canvas.legend(&plot.marks);
     let (width, height, title) = (canvas.width + 24.0, canvas.height + 24.0, Text(plot.name()));
@@ -110,7 +110,8 @@ impl Canvas {
                 "M0 5v-11m-3 3l3 -3l3 3",
                 "lower bound",
             ),
-            (has_runs && has(|it| matches!(it, Mark::Line { .. })), "line", "M-7 0h14", "USL fit"),
+            (has(|mark| matches!(mark, Mark::Point { kind: Point::Overloaded, .. })), "hollow", &median, "overloaded"),
+            (has(|mark| matches!(mark, Mark::Fit { .. })), "fit", "M-7 0h14", "USL fit"),
             (has(|it| matches!(it, Mark::Moment { .. })), "moment", "M0 -7v15", "event"),
         ];
         let (mut x, y) = (self.left, self.height + 12.0);
@@ -231,6 +232,7 @@ impl Canvas {
                 let (x, y) = (self.across(*x) + aside, self.down(*y));
                 let (class, radius) = match kind {
                     Point::Run => ("run", 2.6),
+                    Point::Overloaded => ("hollow", 4.5),
                     Point::AtLeast => {
                         let (left, style) = (x - 3.0, style % STYLES);
                         let path = format!("M{left:.1} {y:.1}h6m-3 0v-11m-3 3l3 -3l3 3");
@@ -257,9 +259,18 @@ impl Canvas {
                     Text(text)
                 ));
             }
-            Mark::Ideal { from, to } => {
-                let (path, x, y) =
-                    (self.path([*from, *to].into_iter()), self.across(to.0) - 10.0, self.down(to.1) - 6.0);
+            Mark::Fit { style, points } => {
+                let path = self.path(points.iter().copied());
+                self.add(format_args!("<path class=\"fit s{}\" d=\"{path}\"/>", style % STYLES));
+            }
+            Mark::Label { at, text } => {
+                let x = (self.across(at.0) + 4.0).min(self.width - width(text));
+                let y = (self.down(at.1) + 20.0).min(self.bottom - 3.0);
+                self.add(format_args!("<text class=\"axis halo\" x=\"{x:.1}\" y=\"{y:.1}\">{}</text>", Text(text)));
+            }
+            Mark::Ideal { points } => {
+                let Some(to) = points.last() else { return };
+                let (path, x, y) = (self.path(points.iter().copied()), self.across(to.0) - 10.0, self.down(to.1) - 6.0);
                 self.add(format_args!("<path class=\"level\" d=\"{path}\"/>"));
                 self.add(format_args!("<text class=\"end halo\" x=\"{x:.1}\" y=\"{y:.1}\">ideal</text>"));
             }

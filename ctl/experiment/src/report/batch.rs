@@ -33,14 +33,16 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, runs: &[RunStats])
 }
 
 pub(super) fn hint(grid: &Grid, scaling: Scaling) -> Option<String> {
-    superlinear_hint(grid.series.iter().flat_map(|series| speedups(series, scaling)).map(|it| it.efficiency.value))
+    superlinear_hint(
+        grid.series.iter().flat_map(|series| speedups(series, scaling, grid.best())).map(|it| it.efficiency.value),
+    )
 }
 
 pub(super) fn table(grid: &Grid, scaling: Scaling) -> Table {
     let speedup = capitalized(scaling.speedup_name());
     let columns = vec![words("Configuration"), number(grid.title()), number(speedup), number("Efficiency")];
     let rows = grid.series.iter().flat_map(|series| {
-        speedups(series, scaling).into_iter().map(move |it| {
+        speedups(series, scaling, grid.best()).into_iter().map(move |it| {
             let time = it.place.median_text().unwrap_or_default();
             let speedup = times(it.speedup.value) + &within(&it.speedup);
             vec![grid.name(series, it.place), time, speedup, share(it.efficiency.value)]
@@ -54,7 +56,7 @@ fn plot(experiment: &Experiment, grid: &Grid, scaling: Scaling, is_efficiency: b
     let (mut marks, mut names, mut extent, mut ranges) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for (style, series) in grid.series.iter().enumerate() {
         let mut points = Vec::new();
-        for it in speedups(series, scaling) {
+        for it in speedups(series, scaling, grid.best()) {
             let (ratio, factor) = if is_efficiency { (it.efficiency, 100.0) } else { (it.speedup, 1.0) };
             let at = (it.count, ratio.value * factor);
             let interval = ratio.interval.map(|within| (within.low * factor, within.high * factor));
@@ -67,7 +69,7 @@ fn plot(experiment: &Experiment, grid: &Grid, scaling: Scaling, is_efficiency: b
         if !ranges.contains(&(from, to)) {
             ranges.push((from, to));
             extent.push(to.1);
-            marks.insert(0, Mark::Ideal { from, to });
+            marks.insert(0, Mark::Ideal { points: vec![from, to] });
         }
         marks.insert(0, Mark::Line { style, points: points.into_iter().map(Some).collect() });
         names.extend((!series.name.is_empty()).then(|| Name { style, text: series.name.clone(), at: end }));

@@ -2,14 +2,14 @@
 
 use super::page::{Page, Table, number, words};
 use crate::{
-    Best, Experiment, Metric,
+    Best, Experiment, Kind, Metric, Scaling,
     answer::{between, within},
     grid::{CellRuns, Grid, Scaled, Series},
     levels::Level,
     number::{capitalized, percent, rate, significant, times},
     plot::{Axis, Mark, Name, Plot, Point, Scale},
     run_stats::RunStats,
-    speedup::superlinear_hint,
+    speedup::{Speedup, speedups, superlinear_hint},
     statistics::{Fit, Ratio, Verdict},
 };
 
@@ -17,6 +17,10 @@ use crate::{
 const CURVE: u32 = 48;
 /// The law has three parameters, so it would pass through any three points.
 const MIN_FITTED_COUNTS: usize = 4;
+/// A fit is shown only if it is within this fraction of every median.
+const MAX_FIT_ERROR: f64 = 0.05;
+/// The ideal line ends at this multiple of the highest median, so that the measured curve stays readable.
+const MAX_IDEAL_HEIGHT: f64 = 2.5;
 
 /// `is_main`: whether this is the experiment's main result, which is taken for a throughput if higher is better.
 pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid, is_main: bool) {
@@ -27,13 +31,17 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid, is_ma
     let unit = grid.axis.and_then(Scaled::unit).filter(|_| is_throughput);
     let fits: Vec<_> = grid.series.iter().map(|series| unit.and_then(|_| fit(series, experiment.seed))).collect();
     page.heading(2, &grid.axis.map_or_else(|| subject(grid), |axis| format!("{} by {}", subject(grid), axis.title())));
+    let is_scaling_curve = is_main && grid.axis.and_then(Scaled::unit).is_some();
+    let scaling = is_scaling_curve.then(|| experiment.scaling.unwrap_or(Scaling::Strong));
     if grid.places().any(|(_, place)| place.median().is_some()) {
+        let ideal = scaling.map(|scaling| speedup_marks(grid, scaling)).unwrap_or_default();
+        let caption = explanation(grid, &fits, !ideal.is_empty());
         page.figure(
-            &[Plot { low: !is_main || grid.places().count() == 1, ..plot(experiment, grid, &fits, false) }],
-            &explanation(grid, &fits),
+            &[Plot { low: !is_main || grid.places().count() == 1, ..plot(experiment, grid, &fits, ideal, false) }],
+            &caption,
         );
     }
-    page.table(&table(grid));
+    page.table(&table(grid, scaling));
     compared(page, grid);
     let scales =
         grid.series.iter().any(|series| series.places.iter().filter(|place| place.median().is_some()).count() > 1);
@@ -41,7 +49,7 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid, is_ma
         page.heading(2, &format!("{} per {unit}", subject(grid)));
         let caption =
             format!("A flat line would mean linear scaling: each added {unit} sustains as much as the first.");
-        page.figure(&[plot(experiment, grid, &fits, true)], &caption);
+        page.figure(&[plot(experiment, grid, &fits, Vec::new(), true)], &caption);
         per_unit(page, grid, unit);
         laws(page, grid, &fits, unit);
     }
@@ -56,7 +64,36 @@ fn fit(series: &Series, seed: u64) -> Option<Fit> {
         return None;
     }
     let runs = series.measured().flat_map(|(count, place)| place.values().into_iter().map(move |rate| (count, rate)));
-    Fit::new(&runs.collect::<Vec<_>>(), &curve(series), seed)
+    let curve = curve(series);
+    let fit = Fit::new(&runs.collect::<Vec<_>>(), &curve, seed)?;
+    let medians: Vec<(f64, f64)> =
+        series.measured().filter_map(|(count, place)| Some((count, place.median()?.value))).collect();
+    let is_close = medians.iter().all(|(count, median)| (fit.law.at(*count) / median - 1.0).abs() <= MAX_FIT_ERROR);
+    let has_false_peak =
+        medians.is_sorted_by_key(|(_, median)| *median) && !curve.is_sorted_by_key(|count| fit.law.at(*count));
+    (is_close && !has_false_peak).then_some(fit)
+}
+
+/// The ideal line of the first series and, if there is no other, the speed-up at each count.
+fn speedup_marks(grid: &Grid, scaling: Scaling) -> Vec<Mark> {
+    let Some(series) = grid.series.first() else { return Vec::new() };
+    let speedups = speedups(series, scaling, grid.best());
+    let position = |cell: &Speedup| Some((cell.count, cell.place.median()?.value));
+    let Some((lowest, baseline)) = speedups.first().and_then(position) else { return Vec::new() };
+    let ideal = |count: f64| match (grid.best(), scaling) {
+        (Best::High, _) => (count, baseline * count / lowest),
+        (Best::Low, Scaling::Strong) => (count, baseline * lowest / count),
+        (Best::Low, Scaling::Weak) => (count, baseline),
+    };
+    let highest = speedups.iter().filter_map(position).map(|(_, median)| median).fold(0.0, f64::max);
+    let points = curve(series).into_iter().map(ideal).filter(|(_, value)| *value <= MAX_IDEAL_HEIGHT * highest);
+    let mut marks = vec![Mark::Ideal { points: points.collect() }];
+    if grid.series.len() == 1 {
+        for cell in &speedups[1..] {
+            marks.extend(position(cell).map(|at| Mark::Label { at, text: format!("{}×", times(cell.speedup.value)) }));
+        }
+    }
+    marks
 }
 
 /// The x values of the fitted curve. They span only the counts that have a result, to avoid extrapolating.
@@ -67,12 +104,14 @@ fn curve(series: &Series) -> Vec<f64> {
     (0..=CURVE).map(|at| first + (last - first) * f64::from(at) / f64::from(CURVE)).collect()
 }
 
-fn plot(experiment: &Experiment, grid: &Grid, fits: &[Option<Fit>], each: bool) -> Plot {
+fn plot(experiment: &Experiment, grid: &Grid, fits: &[Option<Fit>], mut marks: Vec<Mark>, each: bool) -> Plot {
     let share = |replicas: f64| if each { replicas } else { 1.0 };
-    let mut bands = Vec::new();
-    let mut marks = Vec::new();
+    let mut lines = Vec::new();
     let mut names = Vec::new();
     let mut extent = Vec::new();
+    if let Some(Mark::Ideal { points }) = marks.first() {
+        extent.extend(points.iter().map(|(_, value)| *value));
+    }
     for (style, (series, fit)) in grid.series.iter().zip(fits).enumerate() {
         // Offset the series horizontally so that they do not overlap at the same replica count.
         let aside = if grid.axis.is_some() { (style as f64 - (grid.series.len() - 1) as f64 / 2.0) * 7.0 } else { 0.0 };
@@ -81,11 +120,11 @@ fn plot(experiment: &Experiment, grid: &Grid, fits: &[Option<Fit>], each: bool) 
             let tops = curve.iter().map(|x| law.at(*x) / share(*x));
             extent.extend(tops.chain(band.iter().zip(&curve).map(|(band, x)| band.high / share(*x))));
             let places = band.iter().zip(&curve).map(|(band, x)| (*x, band.low / share(*x), band.high / share(*x)));
-            bands.extend((!band.is_empty()).then(|| Mark::Band { style, points: places.collect() }));
-            let line = curve.iter().map(|x| Some((*x, law.at(*x) / share(*x)))).collect();
-            marks.push(Mark::Line { style, points: line });
+            lines.extend((!band.is_empty()).then(|| Mark::Band { style, points: places.collect() }));
+            let line = curve.iter().map(|x| (*x, law.at(*x) / share(*x))).collect();
+            lines.push(Mark::Fit { style, points: line });
         }
-        let mut end = None;
+        let mut medians = Vec::new();
         for place in &series.places {
             // In a comparison, one of the experiments may not have varied the replica count.
             let Some(x) = (if grid.axis.is_some() { place.count } else { Some(style as f64) }) else {
@@ -109,10 +148,13 @@ fn plot(experiment: &Experiment, grid: &Grid, fits: &[Option<Fit>], each: bool) 
                 marks.push(Mark::Point { style, at, kind: Point::Median(interval), aside });
                 marks.extend(place.is_lower_bound().then_some(Mark::Point { style, at, kind: Point::AtLeast, aside }));
                 marks.extend(Level::deciding(place).failure_label().map(|text| Mark::Note { at, text }));
-                end = Some(at);
+                medians.push(at);
             }
         }
-        if let (Some(at), Some(_), false) = (end, grid.axis, series.name.is_empty()) {
+        if grid.axis.is_some() && medians.len() > 1 {
+            lines.push(Mark::Line { style, points: medians.iter().copied().map(Some).collect() });
+        }
+        if let (Some(at), Some(_), false) = (medians.last().copied(), grid.axis, series.name.is_empty()) {
             names.push(Name { style, text: series.name.clone(), at });
         }
     }
@@ -120,14 +162,14 @@ fn plot(experiment: &Experiment, grid: &Grid, fits: &[Option<Fit>], each: bool) 
         extent.push(y);
         marks.push(Mark::Level { y, text: format!("limit {}", significant(y)) });
     }
-    bands.extend(marks);
+    lines.extend(marks);
     let per = grid.axis.filter(|_| each).and_then(Scaled::unit).map(|unit| format!(" per {unit}")).unwrap_or_default();
     let by = grid.axis.map(|axis| format!(", by {}", axis.title())).unwrap_or_default();
     Plot {
         title: format!("{}{per}{by}; the table below has the values", grid.title()),
         x: across(experiment, grid),
         y: Axis::spanning(grid.title() + &per, &extent),
-        marks: bands,
+        marks: lines,
         names,
         low: each,
     }
@@ -157,10 +199,12 @@ pub(super) fn across(experiment: &Experiment, grid: &Grid) -> Axis {
 }
 
 /// Explains the marks that the plot has, and no others.
-fn explanation(grid: &Grid, fits: &[Option<Fit>]) -> String {
-    let (run, steps) = match grid.metric {
-        Some(_) => ("one run", ""),
-        None => (
+fn explanation(grid: &Grid, fits: &[Option<Fit>], has_ideal: bool) -> String {
+    let (run, steps) = match grid.places().next().map(|(_, place)| place.kind) {
+        Some(Kind::Rates | Kind::Users) => ("one run at its highest load", ""),
+        Some(Kind::Stages) => ("one run's mean over its stages", ""),
+        Some(Kind::Own) => ("one run", ""),
+        _ => (
             "the highest throughput that a run sustained within the limit",
             "; because rates rise in steps, it extends to the next step",
         ),
@@ -179,8 +223,15 @@ fn explanation(grid: &Grid, fits: &[Option<Fit>]) -> String {
             " An arrow is a lower bound: at higher rates, the generator's lateness may have caused the misses.",
         );
     }
+    match &grid.series[..] {
+        [_] if has_ideal => {
+            text.push_str(" The dotted line is ideal scaling, and the labels are the measured speed-ups.")
+        }
+        [first, ..] if has_ideal => text.push_str(&format!(" The dotted line is ideal scaling with {}.", first.name)),
+        _ => {}
+    }
     if fits.iter().flatten().next().is_some() {
-        text.push_str(" The line is the Universal Scalability Law fitted to the runs");
+        text.push_str(" The dashed line is the Universal Scalability Law fitted to the runs");
         let banded = fits.iter().flatten().any(|fit| !fit.band.is_empty());
         text.push_str(if banded { "; the band is its bootstrap confidence band." } else { "." });
     }
@@ -202,11 +253,12 @@ fn names(grid: &Grid, series: &Series, place: &CellRuns) -> Vec<String> {
     if names.is_empty() { vec!["The stack".to_owned()] } else { names }
 }
 
-fn table(grid: &Grid) -> Table {
+fn table(grid: &Grid, scaling: Option<Scaling>) -> Table {
     let mut columns = named(grid);
     let has_intervals = grid.places().any(|(_, place)| place.median().is_some_and(|it| it.interval.is_some()));
     columns.push(number(grid.title()));
     columns.extend(has_intervals.then(|| number("Confidence interval")));
+    columns.extend(scaling.map(|scaling| number(capitalized(scaling.speedup_name()))));
     let has_requests = grid.metric.is_none();
     columns.extend(["Offered", "Failed"].map(number).into_iter().filter(|_| has_requests));
     columns.extend([number("Valid runs"), number("Excluded")]);
@@ -217,6 +269,10 @@ fn table(grid: &Grid) -> Table {
         let mut row = names(grid, series, place);
         row.push(place.median_text().unwrap_or_else(|| "–".to_owned()));
         row.extend(has_intervals.then(|| interval.trim_matches([' ', '(', ')']).to_owned()));
+        if let Some(scaling) = scaling {
+            let cell = speedups(series, scaling, grid.best()).into_iter().find(|cell| Some(cell.count) == place.count);
+            row.push(cell.map_or_else(|| "–".to_owned(), |cell| times(cell.speedup.value)));
+        }
         if has_requests {
             let level = Level::deciding(place);
             row.extend(

@@ -6,7 +6,7 @@ use super::{differences, page::Page, results};
 use crate::{
     Experiment, Metric, Run, Varied,
     answer::{answer, missing, within},
-    caveats::method_note,
+    caveats::{disturbances, method_note},
     grid::{EXPERIMENT, Grid},
     number::times,
     redaction,
@@ -32,6 +32,7 @@ pub fn compare(experiments: &[(Experiment, Vec<Run>)]) -> String {
         notes.extend(missing(experiment, &runs).map(|missing| format!("{name}: {missing}")));
         redaction::hide_credentials(experiment, &mut runs);
         notes.extend(method_note(runs.iter().map(|run| run.method)).map(|note| format!("{name}: {note}")));
+        notes.extend(disturbances(&runs).iter().map(|note| format!("{name}: {note}")));
         if experiment.quick {
             notes.push(format!("{name} was a quick run, with fewer and shorter runs than a comparison needs."));
         }

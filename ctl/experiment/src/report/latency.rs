@@ -1,9 +1,14 @@
 //! Report section on the latency and throughput at each rate or number of users.
 
-use super::page::{Page, Table, number, words};
+use std::collections::BTreeSet;
+
+use super::{
+    capacity::across,
+    page::{Page, Table, number, words},
+};
 use crate::{
     answer::between,
-    grid::Grid,
+    grid::{Grid, Scaled, Series},
     levels::{Level, levels},
     number::{significant, time},
     plot::{Axis, Mark, Name, Plot, Point, Scale},
@@ -15,15 +20,18 @@ use crate::{
 const OPEN_LOOP: &str = "Latency is measured from the time at which a request should have been sent.";
 const CLOSED_LOOP: &str = "A user waits for each response, so a slow service gets fewer requests.";
 
-/// One line of a plot: a cell's name and its levels.
-type Curve<'a> = (String, Vec<Level<'a>>);
+/// One line of a plot: its name, and its levels with their horizontal positions.
+type Curve<'a> = (String, Vec<(f64, Level<'a>)>);
 
 /// The plots of several cells.
 struct Figure<'a> {
     experiment: &'a Experiment,
     curves: Vec<Curve<'a>>,
-    /// ` with shop:2`, if each series has its own figure.
-    with: String,
+    x: Axis,
+    /// The end of the plots' titles: `rate with shop:2`.
+    by: String,
+    /// Whether the report's scaling curve already shows these throughputs.
+    has_scaling_curve: bool,
     is_closed_loop: bool,
 }
 
@@ -33,25 +41,30 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
         return;
     }
     let is_closed_loop = is_closed_loop(grid);
-    page.heading(2, if is_closed_loop { "Throughput and latency by users" } else { "Latency by rate" });
-    let caption = format!(
+    let mut caption = format!(
         "The medians of the runs, for the percentiles that they have enough requests for. {} A request that timed out counts \
          with its timeout.",
         if is_closed_loop { CLOSED_LOOP } else { OPEN_LOOP }
     );
-    // Without an axis, each series has one cell, so all fit into one figure.
-    for group in grid.series.chunks(if grid.axis.is_some() { 1 } else { grid.series.len() }) {
-        let mut figure = Figure { experiment, curves: Vec::new(), with: String::new(), is_closed_loop };
-        if group.len() < grid.series.len() {
-            page.heading(3, &format!("With {}", group[0].name));
-            figure.with = format!(" with {}", group[0].name);
+    if grid.places().any(|(_, place)| levels(place).iter().any(Level::is_overloaded)) {
+        caption.push_str(" At a hollow mark, the stack was overloaded.");
+    }
+    if let Some(axis) = grid.axis
+        && grid.places().all(|(_, place)| levels(place).len() <= 1)
+    {
+        page.heading(2, &format!("Latency by {}", axis.title()));
+        page.figure(&Figure::by_axis(experiment, grid, axis).plots(), &caption);
+    } else {
+        page.heading(2, if is_closed_loop { "Throughput and latency by users" } else { "Latency by rate" });
+        // Without an axis, each series has one cell, so all fit into one figure.
+        for group in grid.series.chunks(if grid.axis.is_some() { 1 } else { grid.series.len() }) {
+            let mut figure = Figure::by_load(experiment, grid, group);
+            if group.len() < grid.series.len() {
+                page.heading(3, &format!("With {}", group[0].name));
+                figure.by += &format!(" with {}", group[0].name);
+            }
+            page.figure(&figure.plots(), &caption);
         }
-        for series in group {
-            let name =
-                |count| grid.axis.zip(count).map_or_else(|| series.name.clone(), |(axis, count)| axis.short(count));
-            figure.curves.extend(series.places.iter().map(|place| (name(place.count), levels(place))));
-        }
-        page.figure(&figure.plots(), &caption);
     }
     if grid.is_measured() {
         page.folded("All rates as a table", |page| _ = page.table(&table));
@@ -77,9 +90,51 @@ pub(super) fn index(experiment: &Experiment, percentile: f64) -> usize {
         .expect("every percentile of the limit is computed")
 }
 
-impl Figure<'_> {
+impl<'a> Figure<'a> {
+    /// One line for each series, whose cells have one load each.
+    fn by_axis(experiment: &'a Experiment, grid: &Grid<'a>, axis: Scaled) -> Self {
+        let curves = grid.series.iter().map(|series| {
+            let points = series.places.iter().filter_map(|place| place.count.zip(levels(place).pop()));
+            (series.name.clone(), points.collect())
+        });
+        Self {
+            experiment,
+            curves: curves.collect(),
+            x: across(experiment, grid),
+            by: axis.title(),
+            has_scaling_curve: axis.unit().is_some(),
+            is_closed_loop: is_closed_loop(grid),
+        }
+    }
+
+    /// One line for each cell. With a single load, the cells stand side by side.
+    fn by_load(experiment: &'a Experiment, grid: &Grid, group: &[Series<'a>]) -> Self {
+        let mut curves: Vec<Curve> = Vec::new();
+        for series in group {
+            for place in &series.places {
+                let name =
+                    grid.axis.zip(place.count).map_or_else(|| series.name.clone(), |(axis, count)| axis.short(count));
+                curves.push((name, levels(place).into_iter().map(|level| (level.load, level)).collect()));
+            }
+        }
+        let is_closed_loop = is_closed_loop(grid);
+        let (by, name) = if is_closed_loop { ("users", "Users") } else { ("rate", "Offered requests per second") };
+        let points = || curves.iter().flat_map(|(_, points)| points);
+        let mut x = Axis::counting(name, points().map(|(load, _)| *load).fold(0.0, f64::max));
+        if let Some((first, level)) = points().next()
+            && points().all(|(load, _)| load == first)
+        {
+            x = Axis { name: format!("At {}", level.name()), scale: Scale::Slots(curves.len()), ticks: Vec::new() };
+            for (slot, (name, points)) in curves.iter_mut().enumerate() {
+                x.ticks.push((slot as f64, std::mem::take(name)));
+                points.iter_mut().for_each(|(position, _)| *position = slot as f64);
+            }
+        }
+        Self { experiment, curves, x, by: by.to_owned(), has_scaling_curve: false, is_closed_loop }
+    }
+
     fn levels(&self) -> impl Iterator<Item = &Level<'_>> {
-        self.curves.iter().flat_map(|(_, levels)| levels)
+        self.curves.iter().flat_map(|(_, points)| points).map(|(_, level)| level)
     }
 
     /// The limit's percentile or else the highest that every point has, the median, and the throughput.
@@ -92,7 +147,10 @@ impl Figure<'_> {
         let tail = (0..=wanted).rev().find(is_supported).filter(|tail| *tail != median);
         let mut plots: Vec<Plot> = tail.into_iter().chain([median]).filter_map(|index| self.latency(index)).collect();
         let name = "Responses per second";
-        if let Some(throughput) = self.plot(name, |level| level.throughput(), |values| Axis::spanning(name, &values)) {
+        if !self.has_scaling_curve
+            && let Some(throughput) =
+                self.plot(name, |level| level.throughput(), |values| Axis::spanning(name, &values))
+        {
             plots.insert(if self.is_closed_loop { 0 } else { plots.len() }, throughput);
         }
         plots
@@ -119,43 +177,47 @@ impl Figure<'_> {
         value: impl Fn(&Level) -> Option<Median>,
         axis: impl Fn(Vec<f64>) -> Axis,
     ) -> Option<Plot> {
-        // With a single load, the cells stand side by side.
-        let has_one_load = self.levels().zip(self.levels().skip(1)).all(|(a, b)| a.load == b.load);
         let (mut marks, mut names, mut heights) = (Vec::new(), Vec::new(), Vec::new());
-        for (style, (name, levels)) in self.curves.iter().enumerate() {
-            let known: Vec<(&Level, Median)> = levels.iter().filter_map(|level| Some((level, value(level)?))).collect();
-            let position = |(level, median): &(&Level, Median)| {
-                (if has_one_load { style as f64 } else { level.load }, median.value)
-            };
-            marks.push(Mark::Line { style, points: known.iter().map(position).map(Some).collect() });
-            for point @ (_, median) in &known {
+        for (style, (name, points)) in self.curves.iter().enumerate() {
+            let mut known = Vec::new();
+            for (x, level) in points {
+                let Some(median) = value(level) else { continue };
+                let at = (*x, median.value);
                 let interval = median.interval.map(|interval| (interval.low, interval.high));
                 heights.extend(interval.map_or([median.value; 2], Into::into));
-                marks.push(Mark::Point { style, at: position(point), kind: Point::Median(interval), aside: 0.0 });
+                marks.push(Mark::Point { style, at, kind: Point::Median(interval), aside: 0.0 });
+                if level.is_overloaded() {
+                    marks.push(Mark::Point { style, at, kind: Point::Overloaded, aside: 0.0 });
+                }
+                known.push((at, level));
             }
-            names.extend(known.last().filter(|_| !name.is_empty() && !has_one_load).map(|end| Name {
-                style,
-                text: name.clone(),
-                at: position(end),
-            }));
+            marks.insert(0, Mark::Line { style, points: known.iter().map(|(at, _)| Some(*at)).collect() });
+            if !name.is_empty() {
+                names.extend(known.last().map(|(at, _)| Name { style, text: name.clone(), at: *at }));
+            }
             // The labels of neighbouring points would overlap.
-            let worst = known.iter().max_by(|a, b| a.0.failed_fraction().total_cmp(&b.0.failed_fraction()));
-            let failed = worst.and_then(|point| Some((point, point.0.failure_label()?)));
-            let overloaded =
-                known.iter().find(|(level, _)| level.is_overloaded()).map(|point| (point, "overloaded".to_owned()));
-            marks.extend(failed.or(overloaded).map(|(point, text)| Mark::Note { at: position(point), text }));
+            if let Some((at, worst)) =
+                known.iter().max_by(|a, b| a.1.failed_fraction().total_cmp(&b.1.failed_fraction()))
+            {
+                marks.extend(worst.failure_label().map(|text| Mark::Note { at: *at, text }));
+            }
         }
-        let (by, across) =
-            if self.is_closed_loop { ("users", "Users") } else { ("rate", "Offered requests per second") };
-        let title = format!("{what} by {by}{}; the table below has the values", self.with);
-        let x = if has_one_load {
-            let ticks = self.curves.iter().enumerate().map(|(index, (name, _))| (index as f64, name.clone())).collect();
-            Axis { name: format!("At {}", self.levels().next()?.name()), scale: Scale::Slots(self.curves.len()), ticks }
-        } else {
-            Axis::counting(across, self.levels().map(|level| level.load).fold(0.0, f64::max))
-        };
-        (!heights.is_empty()).then(|| Plot { title, x, y: axis(heights), marks, names, low: true })
+        let title = format!("{what} by {}; the table below has the values", self.by);
+        (!heights.is_empty()).then(|| Plot { title, x: self.x.clone(), y: axis(heights), marks, names, low: true })
     }
+}
+
+/// The services whose replicas differ between or within the steps, other than as `vary` says.
+fn changing_services<'a>(experiment: &Experiment, levels: &[(String, Level<'a>)]) -> BTreeSet<&'a String> {
+    let steps = || levels.iter().flat_map(|(_, level)| level.steps.iter().copied());
+    let mut services: BTreeSet<&String> = steps().flat_map(|step| step.replicas.keys()).collect();
+    services.retain(|service| {
+        if experiment.vary.iter().any(|varied| varied.is_replicas && varied.name == **service) {
+            return steps().any(|step| !step.is_steady(service));
+        }
+        steps().flat_map(|step| step.counts(service).concat()).collect::<BTreeSet<u32>>().len() > 1
+    });
+    services
 }
 
 /// A percentile for which no step has enough requests gets no column.
@@ -168,7 +230,9 @@ pub(super) fn table(experiment: &Experiment, grid: &Grid, with_intervals: bool) 
     columns.extend(
         [if is_closed_loop(grid) { "Users" } else { "Offered/s" }, "Completed/s", "Failed", "Mean"].map(number),
     );
-    columns.extend(percentiles.iter().map(|(_, percentile)| number(format!("p{percentile}"))).chain([words("Note")]));
+    columns.extend(percentiles.iter().map(|(_, percentile)| number(format!("p{percentile}"))));
+    let services = changing_services(experiment, &levels);
+    columns.extend(services.iter().map(|service| number(format!("Ready {service}"))).chain([words("Note")]));
     let row = |(name, level): &(String, Level)| {
         let shown = |median: Median| Median { interval: median.interval.filter(|_| with_intervals), ..median };
         let throughput = level.throughput().map(shown).map(|median| significant(median.value) + &between(&median));
@@ -180,6 +244,7 @@ pub(super) fn table(experiment: &Experiment, grid: &Grid, with_intervals: bool) 
         let values = [throughput, level.failed_percent(), mean].into_iter().chain(latencies);
         let mut row = vec![name.clone(), significant(level.load)];
         row.extend(values.map(|value| value.unwrap_or_else(|| "–".to_owned())));
+        row.extend(services.iter().map(|service| level.replicas_text(service).unwrap_or_else(|| "–".to_owned())));
         row.push(if level.is_overloaded() { "overloaded" } else { "" }.to_owned());
         row
     };

@@ -7,8 +7,9 @@ use super::{
 use crate::{
     Experiment, Kind, Stage,
     grid::Grid,
-    number::{count, rate},
+    number::{count, rate, time},
     reaction,
+    record::TIMEOUT,
     run_stats::{Requests, RunStats},
 };
 
@@ -18,17 +19,22 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
 
 pub(super) fn summary(page: &mut Page, run: &RunStats) {
     let Some(step) = run.steps.first().filter(|step| !step.stages.is_empty()) else { return };
-    let mut columns = vec![number("Seconds"), number("Requests per second"), number("Failed")];
+    let load = if step.users.is_some() { "Users" } else { "Requests per second" };
+    let mut columns = vec![number("Seconds"), number(load), number("Mean latency"), number("Failed")];
     for (service, _) in reaction::scaled(step) {
         columns.extend([words(format!("Replicas of {service}")), number("Time to react"), number("Overshoot")]);
     }
     let row = |(index, (Stage { from, to, .. }, seconds)): (usize, (&Stage, std::ops::Range<usize>))| {
         let range = |from: String, to: String| if from == to { to } else { format!("{from} to {to}") };
         let failed = step.seconds[seconds.clone()].iter().map(Requests::failed).sum();
-        let mut row =
-            vec![format!("{} to {}", seconds.start, seconds.end), range(rate(*from), rate(*to)), count(failed)];
-        for (_, replicas) in reaction::scaled(step) {
-            let found = reaction::of(step, replicas, index);
+        let mut row = vec![
+            format!("{} to {}", seconds.start, seconds.end),
+            range(rate(*from), rate(*to)),
+            mean_latency(&step.seconds[seconds]),
+            count(failed),
+        ];
+        for (service, _) in reaction::scaled(step) {
+            let found = reaction::of(step, reaction::wanted(step, service), index);
             let cells = [
                 found.as_ref().map(|it| range(it.first.to_string(), it.last.to_string())),
                 found.as_ref().and_then(|it| it.delay).map(|seconds| format!("{seconds} s")),
@@ -40,4 +46,15 @@ pub(super) fn summary(page: &mut Page, run: &RunStats) {
     };
     let rows = step.stages.iter().zip(reaction::spans(step)).enumerate().map(row).collect();
     page.table(&Table { caption: format!("Stages of run {}", run.number), columns, rows });
+}
+
+fn mean_latency(seconds: &[Requests]) -> String {
+    let (mut micros, mut requests) = (0.0, 0.0);
+    for second in seconds {
+        let Some(mean) = second.mean else { continue };
+        let timed = (second.sent.saturating_sub(second.failed()) + second.errors.get(TIMEOUT).unwrap_or(&0)) as f64;
+        micros += mean * timed;
+        requests += timed;
+    }
+    if requests > 0.0 { time(micros / requests) } else { "–".to_owned() }
 }

@@ -12,7 +12,6 @@ use crate::{
     answer::{answer, between, missing},
     bottleneck, caveats,
     grid::{CellRuns, Grid},
-    number::counted,
     outage,
     run_stats::figures,
     speedup::run_times,
@@ -52,12 +51,8 @@ pub fn summary(experiment: &Experiment, runs: &[Run]) -> String {
             ));
         }
     }
-    let doubtful = runs.iter().filter(|run| !run.doubts.is_empty()).count();
-    if doubtful > 0 {
-        out.push_str(&format!(
-            "\nExcluded: {doubtful} of {}. See the report for the reasons.\n",
-            counted(runs.len() as u64, "run")
-        ));
+    if let Some(excluded) = caveats::excluded(&runs) {
+        out.push_str(&format!("\n{excluded} See the report for the reasons.\n"));
     }
     if experiment.quick {
         out.push_str("\nThis was a quick run: for a reliable result, omit --quick.\n");

@@ -58,16 +58,20 @@ pub(super) fn replica_seconds(grid: &Grid) -> Table {
     let mut rows = Vec::new();
     for (series, place) in grid.places() {
         let mut sums: BTreeMap<(&str, &String), Vec<f64>> = BTreeMap::new();
-        for run in place.runs.iter().filter(|run| run.doubts.is_empty()) {
+        // Searches differ in length, so their costs cannot be compared.
+        for run in place.runs.iter().filter(|run| run.doubts.is_empty() && run.kind != Kind::Capacity) {
             let faults = if matches!(run.kind, Kind::Faults | Kind::CustomFaults) { ", with faults" } else { "" };
+            let mut totals: BTreeMap<&String, f64> = BTreeMap::new();
             for (service, counts) in run.steps.iter().flat_map(|step| &step.replicas) {
                 // A second without a sample counts like the one before it.
                 let Some(mut last) = counts.iter().flatten().next().copied() else { continue };
-                let filled = counts.iter().map(|count| {
+                for count in counts {
                     last = count.unwrap_or(last);
-                    f64::from(last)
-                });
-                sums.entry((faults, service)).or_default().push(filled.sum());
+                    *totals.entry(service).or_default() += f64::from(last);
+                }
+            }
+            for (service, total) in totals {
+                sums.entry((faults, service)).or_default().push(total);
             }
         }
         for ((faults, service), sums) in sums {

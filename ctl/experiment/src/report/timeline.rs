@@ -91,6 +91,7 @@ fn write(page: &mut Page, experiment: &Experiment, run: &RunStats, summary: fn(&
     };
     let percentile = percentile(experiment, &seconds);
     let plots = [
+        users(first, axis.clone(), run.number),
         Some(requests(&seconds, axis.clone(), moments(true), run.number)),
         replicas(first, axis.clone(), moments(seconds.is_empty()), run.number),
         Some(latencies(experiment, percentile, &seconds, axis, moments(false), run.number)),
@@ -127,6 +128,19 @@ fn percentile(experiment: &Experiment, seconds: &[(f64, &Requests)]) -> usize {
     let lacking = |at: usize| seconds.iter().filter(|(_, second)| second.latency[at].is_none()).count() as f64;
     let wanted = latency::index(experiment, latency::reported(experiment));
     (0..=wanted).rev().find(|at| lacking(*at) <= MAX_MISSING_FRACTION * seconds.len() as f64).unwrap_or(0)
+}
+
+/// `None` unless the stages give numbers of users.
+fn users(step: &StepStats, x: Axis, run: u32) -> Option<Plot> {
+    let y = Axis::counting("Users", step.users?.into());
+    let (mut points, mut start) = (Vec::new(), 0.0);
+    for stage in &step.stages {
+        points.extend([Some((start, stage.from)), Some((start + stage.seconds, stage.to))]);
+        start += stage.seconds;
+    }
+    let names = vec![Name { style: 2, text: "users".to_owned(), at: (start, step.stages.last()?.to) }];
+    let title = format!("Users in each second of run {run}; the table below has the values");
+    Some(Plot { title, x, y, marks: vec![Mark::Line { style: 2, points }], names, low: true })
 }
 
 fn requests(seconds: &[(f64, &Requests)], x: Axis, mut marks: Vec<Mark>, run: u32) -> Plot {
@@ -185,17 +199,22 @@ fn latencies(
 /// `None` if no service changed its number of replicas.
 fn replicas(step: &StepStats, x: Axis, mut marks: Vec<Mark>, run: u32) -> Option<Plot> {
     let (mut names, mut most) = (Vec::new(), None);
-    for (style, (service, counts)) in (4..).zip(reaction::scaled(step)) {
+    let mut lines = Vec::new();
+    for (style, (service, ready)) in (4..).zip(reaction::scaled(step)) {
+        lines.extend(step.wanted.get(service).map(|wanted| (7, format!("{service} wanted"), wanted)));
+        lines.push((style, format!("{service} ready"), ready));
+    }
+    for (style, text, counts) in lines {
         // A count holds for its whole second.
         let edges = |(second, count): (usize, &Option<u32>)| {
             [0.0, 1.0].map(|edge| count.map(|count| (second as f64 + edge, f64::from(count))))
         };
         let points: Vec<Option<(f64, f64)>> = counts.iter().enumerate().flat_map(edges).collect();
-        names.extend(points.iter().flatten().next_back().map(|at| Name { style, text: service.clone(), at: *at }));
+        names.extend(points.iter().flatten().next_back().map(|at| Name { style, text, at: *at }));
         marks.push(Mark::Line { style, points });
         most = most.max(counts.iter().flatten().max().copied());
     }
-    let mut y = Axis::counting("Replicas that are up", f64::from(most?));
+    let mut y = Axis::counting("Replicas", f64::from(most?));
     y.ticks.retain(|(tick, _)| tick.fract() == 0.0);
     let title = format!("Replicas in each second of run {run}; counts.csv has the values");
     Some(Plot { title, x, y, marks, names, low: true })

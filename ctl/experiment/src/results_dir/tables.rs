@@ -86,15 +86,20 @@ fn target_rate(step: &StepStats, second: f64) -> f64 {
         }
         start += stage.seconds;
     }
-    if step.stages.is_empty() { step.rate } else { requests }
+    if step.stages.is_empty() || step.users.is_some() { step.rate } else { requests }
 }
 
 pub(super) fn counts(to: &mut dyn Write, runs: &[RunStats]) -> io::Result<()> {
-    Row::new(to).value("run,second,service,replicas")?.end()?;
+    Row::new(to).value("run,second,service,replicas,wanted,step")?.end()?;
     for run in runs {
-        for (service, counts) in run.steps.iter().flat_map(|step| &step.replicas) {
-            for (second, count) in counts.iter().enumerate() {
-                Row::new(to).value(run.number)?.value(second + 1)?.text(service)?.option(*count)?.end()?;
+        for (index, step) in run.steps.iter().enumerate() {
+            for (service, counts) in &step.replicas {
+                for (second, ready) in counts.iter().enumerate() {
+                    let wanted = step.wanted.get(service).and_then(|wanted| *wanted.get(second)?);
+                    let mut row = Row::new(to);
+                    row.value(run.number)?.value(second + 1)?.text(service)?;
+                    row.option(*ready)?.option(wanted)?.value(index + 1)?.end()?;
+                }
             }
         }
     }

@@ -39,7 +39,7 @@ fn what_is_just_as_saturated_without_load_is_ignored() {
     loaded.baselines.push(usage(&[("batch", 0.5), ("web", 0.0)]));
     loaded.baselines[0].replicas[0].throttled = Some(1.0);
     let ignored = "Ignored, because it is just as saturated without load: batch uses 100 % of its CPU limit.";
-    assert_summary(&loaded, "load, nothing is saturated by the load.\n");
+    assert_summary(&loaded, "load, nothing that Roster measures is saturated by the load.\n");
     assert_detail(&loaded, ignored);
     loaded.replicas[1].cpus = 0.97;
     assert_summary(&loaded, "load, web uses 97 % of its CPU limit.\n");
@@ -75,7 +75,7 @@ fn an_unused_disk_is_not_listed_and_missing_measurements_are() {
     let mut loaded = usage(&[("web", 0.2)]);
     loaded.baselines.push(usage(&[("web", 0.0)]));
     (loaded.replicas[0].disk_rate, loaded.nodes[0].disk_busy) = (Some(0.0), Some(1.0));
-    assert_summary(&loaded, "connection pool.\n");
+    assert_summary(&loaded, "nothing that Roster measures is saturated by the load.\n");
     assert_detail(&loaded, "Not measured: I/O pressure on vm1; network link utilization on vm1.");
 }
 
@@ -103,4 +103,31 @@ fn replicas_without_traffic_are_named() {
     loaded.replicas[1].name = "web.2".to_owned();
     (loaded.replicas[0].network_rate, loaded.replicas[1].network_rate) = (Some(9000.0), Some(0.0));
     assert_summary(&loaded, "web.2 got almost no traffic. Load balancing is per connection");
+}
+
+#[test]
+fn busy_hosts_are_a_remark_at_the_top() {
+    let mut run = run(&[("web", 0.1)]);
+    run.steps[0].usage.nodes[0].busy = 0.92;
+    let page = page(&experiment(&[]), &[run]);
+    let top = page.split("<h2>").next().unwrap();
+    assert!(
+        top.contains("class=\"note\"") && top.contains("In 1 of 1 valid run, the CPUs of vm1 were busy, mostly with"),
+        "{top}"
+    );
+    assert!(!page.contains("none has a remark"));
+}
+
+#[test]
+fn keep_alive_is_not_blamed_for_replicas_that_were_not_ready() {
+    let mut run = run(&[("web", 0.3), ("web", 0.0)]);
+    let step = &mut run.steps[0];
+    (step.usage.replicas[0].network_rate, step.usage.replicas[1].network_rate) = (Some(9000.0), Some(0.0));
+    [step.replicas, step.wanted] = [1, 2].map(|count| [("web".to_owned(), vec![Some(count)])].into());
+    let page = page(&experiment(&[]), &[run]);
+    assert!(
+        page.contains("at most 1 of the 2 wanted replicas of web were ready") && page.contains(">1 of 2<"),
+        "{page}"
+    );
+    assert!(!page.contains("keep-alive") && !page.contains("did all the work"));
 }

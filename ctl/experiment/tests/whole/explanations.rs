@@ -34,7 +34,7 @@ fn other_resources_are_named_or_that_nothing_is_saturated() {
         run.steps.iter_mut().for_each(change);
         has(&summary(&experiment, &[run]), &format!("At the highest load, {words}"));
     };
-    says(|_| {}, "nothing is saturated: the limit is not CPU or memory");
+    says(|_| {}, "nothing that Roster measures is saturated by the load");
     says(
         |step| step.usage.replicas[0].throttled = Some(0.4),
         "web is throttled by its CPU limit in 40 % of its CFS periods",
@@ -48,10 +48,7 @@ fn other_resources_are_named_or_that_nothing_is_saturated() {
         |step| (step.usage.nodes[0].busy, step.usage.nodes[0].own) = (0.96, 0.9),
         "the CPUs of node vm1 are 96 % busy",
     );
-    says(
-        |step| step.usage.nodes[0].busy = 1.0,
-        "the CPUs of node vm1 are 100 % busy, mostly with processes other than",
-    );
+    says(|step| step.usage.nodes[0].busy = 1.0, "nothing that Roster measures is saturated by the load");
     says(|step| step.busy = 0.95, "the load generator uses 95 % of a CPU");
     let unrecorded = Sample::new(1).capacity(1, &[], 700.0);
     assert!(!page(&experiment, &[unrecorded]).contains("Bottleneck"));
@@ -62,11 +59,11 @@ fn with_most_runs_missing_nothing_is_drawn_or_explained_that_the_data_lacks() {
     let experiment = experiment(&[("web", &["1", "2", "4", "8"])]);
     let mut runs = found(&experiment, |cell, _| limit_of(cell[0].parse().unwrap()));
     runs.truncate(4);
-    has(&page(&experiment, &runs), "The line is the Universal Scalability Law");
+    has(&page(&experiment, &runs), "The dashed line is the Universal Scalability Law");
     runs[3].doubts.push("the search was cut short".to_owned());
     let page = page(&experiment, &runs);
     has(&page, "That is the result of a single run. There is no result for 8 replicas.");
-    for absent in ["Universal Scalability Law", "onfidence", "class=\"line"] {
+    for absent in ["Universal Scalability Law", "onfidence", "class=\"fit"] {
         assert!(!page.contains(absent), "{absent}");
     }
 }
@@ -165,4 +162,61 @@ fn a_search_with_few_requests_states_its_uncertainty() {
         &summary(&experiment(&[]), &[Sample::new(1).capacity(1, &[], 250.0)]),
         "requests, so the result may be off by up to 4",
     );
+}
+
+#[test]
+fn a_fit_that_contradicts_the_medians_is_not_drawn() {
+    let experiment = experiment(&[("web", &["1", "2", "4", "6"])]);
+    let runs = found(&experiment, |cell, _| match cell[0].as_str() {
+        "1" => 14.1,
+        "2" => 28.5,
+        "4" => 34.6,
+        _ => 36.7,
+    });
+    let page = page(&experiment, &runs);
+    assert!(page.contains("class=\"line") && !page.contains("Universal Scalability Law"));
+}
+
+#[test]
+fn every_given_load_opens_with_the_scaling_curve() {
+    let experiment = Experiment { limit: None, ..experiment(&[("web", &["1", "2", "4"])]) };
+    for kind in [Kind::Rates, Kind::Users, Kind::Stages] {
+        let mut sample = Sample::new(2);
+        let runs = [("1", 20.0), ("2", 40.0), ("4", 70.0)].map(|(count, throughput)| {
+            let mut run = if kind == Kind::Stages {
+                sample.stages(1, &[count])
+            } else {
+                sample.rates(1, &[count], throughput, &[70.0])
+            };
+            (run.steps[0].throughput, run.steps[0].users) = (Some(throughput), (kind == Kind::Users).then_some(16));
+            Run { kind, ..run }
+        });
+        let page = page(&experiment, &runs);
+        let opening = page.split("</figure>").next().unwrap();
+        for words in [
+            "<h2>Responses per second by replicas of web",
+            "speed-up over web × 1 is 3.5",
+            ">3.5×<",
+            ">ideal<",
+            "class=\"line",
+        ] {
+            has(opening, words);
+        }
+        assert_eq!(opening.contains("The offered rate limits"), kind == Kind::Rates);
+    }
+}
+
+#[test]
+fn the_headline_has_the_real_maximum_and_the_time_of_the_decision() {
+    let mut sample = Sample::new(1);
+    let runs = [5, 9, 6].map(|peak| {
+        let mut run = sample.stages(1, &[]);
+        run.steps[0].wanted.insert("web".to_owned(), [vec![Some(1); 12], vec![Some(peak); 28]].concat());
+        run
+    });
+    has(
+        &summary(&experiment(&[]), &runs),
+        "at most 9 replicas, beginning 2 s after the load rose; more were ready after 4 s, but no more than 5",
+    );
+    has(&page(&experiment(&[]), &runs), ">web wanted<");
 }

@@ -1,10 +1,8 @@
 //! The results of custom loads and batch jobs, the reasons for missed limits, and the exported files.
 
-use std::{fs, time::Duration};
+use std::fs;
 
-use roster_experiment::{
-    Experiment, Kind, Pace, ResultsDir, Run, Scaling, Stage, compare, missed_combinations, summary,
-};
+use roster_experiment::{Experiment, Kind, ResultsDir, Run, Scaling, Stage, compare, missed_combinations, summary};
 use tempfile::TempDir;
 
 use crate::{
@@ -46,9 +44,6 @@ fn custom_fault_runs_are_shuffled_into_each_repetition() {
     assert_eq!(runs.len(), 40);
     assert!(runs.chunks(2).all(|pair| pair[0].repetition == pair[1].repetition && pair[0].kind != pair[1].kind));
     assert!(runs.chunks(2).any(|pair| pair[0].kind != runs[0].kind));
-    let time = Duration::from_secs(1);
-    let pace = Pace { warm_up: time, step: time, repetitions: 1, faulted: time, recovery: time };
-    assert!(runs.iter().all(|run| pace.of(run.kind, time).is_zero()));
 }
 
 #[test]
@@ -147,7 +142,7 @@ fn runs_csv_has_numbers_and_a_tools_output_stays_text() {
     has(&read(&dir, "plots/offset-s.svg"), ">-2</text>");
     has(&page, "=1+1&lt;script&gt; [2J ");
     assert!(!page.contains("<script") && !summary(&experiment, &runs).contains('\u{1b}'));
-    has(&read(&dir, "counts.csv"), "run,second,service,replicas\r\n1,1,db,2\r\n1,2,db,\r\n");
+    has(&read(&dir, "counts.csv"), "run,second,service,replicas,wanted,step\r\n1,1,db,2,,1\r\n1,2,db,,,1\r\n");
 }
 
 #[test]

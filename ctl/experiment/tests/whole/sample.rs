@@ -247,6 +247,8 @@ impl Sample {
             metrics: BTreeMap::new(),
             doubts: Vec::new(),
             remarks: Vec::new(),
+            has_outside_cause: false,
+            disturbances: Vec::new(),
         }
     }
 

@@ -74,3 +74,28 @@ fn users_wait_for_their_responses_and_think() {
     let thinking = measure(&server.url, &["--users=4", "--for=1s", "--think=500ms", "--seed=1"]);
     assert!((1..=20).contains(&thinking.answered()), "{thinking:?}");
 }
+
+#[test]
+fn stages_set_the_users_of_each_second() {
+    let measured = measure(
+        &Server::simple().url,
+        &["--user-stage=2:1s", "--user-stage=0:1s", "--user-stage=3:1s", "--think=20ms"],
+    );
+    assert_eq!(Vec::from_iter(measured.seconds.iter().map(|(at, _)| *at)), [0, 2]);
+}
+
+#[test]
+fn only_the_listed_statuses_are_successes() {
+    let server =
+        Server::start(|number| (if number < 3 { OK } else { "HTTP/1.1 302 Found\r\nContent-Length: 0\r\n\r\n" }, true));
+    let measured = measure(&server.url, &["--rate=10", "--for=1s", "--statuses=3xx,404"]);
+    assert_eq!((measured.answered(), measured.errors("status 200")), (7, 3));
+}
+
+#[test]
+fn a_connection_is_not_reused_after_connection_close() {
+    let server = Server::simple();
+    let measured = measure(&server.url, &["--rate=40", "--for=1s", "--header=Connection: TE, Close"]);
+    assert_eq!(measured.answered(), 40);
+    assert!(server.connections.lock().unwrap().len() >= 40);
+}

@@ -1,17 +1,11 @@
 //! One run of an experiment: deploys a fresh stack, applies the load, and cleans up.
 
-use std::{
-    cell::RefCell,
-    collections::BTreeSet,
-    path::Path,
-    pin::pin,
-    time::{Duration, Instant},
-};
+use std::{cell::RefCell, collections::BTreeSet, path::Path, pin::pin, time::Duration};
 
 use futures::{FutureExt, future::FusedFuture};
 use jiff::Timestamp;
 use roster_client::{Client, ConnectOptions, all, apply::Wanted, converge::Goal, lookup};
-use roster_experiment::{Event, Experiment, InjectedFault, Kind, METHOD, Pace, Planned, Run, Step};
+use roster_experiment::{Event, Experiment, InjectedFault, Kind, METHOD, Pace, Planned, Run, Stage, Step};
 use roster_experiment_file::{Http, Load, OwnLoad, PlannedFault, Shape};
 use roster_model::{
     collect::CollectBTree,
@@ -19,7 +13,6 @@ use roster_model::{
     report::{self, ServiceView},
     spec::StackSpec,
     task::Task,
-    time,
     units::HumanDuration,
 };
 use roster_proto::wire;
@@ -27,14 +20,18 @@ use roster_proto::wire;
 use super::{
     cells::Combination,
     custom_load::CustomLoad,
+    disturbances::{self, History},
+    duration,
     faults::{self, Injector},
     generators::{Generators, Level},
     inputs,
     isolation::{self, Deployed, LABEL},
     links,
     load_service::{GENERATORS, without_load},
+    lock,
     measuring::{Findings, Measuring},
     nodes::Nodes,
+    observation::Observation,
     progress::Progress,
     undo::Undo,
     usage::Sampler,
@@ -43,7 +40,6 @@ use crate::{
     cli::Waiting,
     commands::{apply, converge, volume},
     error::Error,
-    render::table::clean,
 };
 
 /// Timeout for a stack to be removed, and the default for it to come up.
@@ -72,6 +68,11 @@ impl Driver<'_> {
     ) -> Result<Run, Error> {
         let Combination { definition, loaded, load_service, .. } = combination;
         let (stack, name, options) = (&loaded.stack, loaded.stack.name.as_str(), self.connect_options);
+        let mut others = lock::other_experiments(options, &stack.name).await?;
+        for other in &others {
+            progress.warn(&format!("{other} is running too, which can distort the results of both"));
+        }
+        let lost_nodes = self.nodes.lost(&self.client).await?;
         progress.now("starting the stack");
         // An experiment takes hours, in which other stacks may be deployed and images replaced.
         Deployed::read(&self.client, options).await?.refuse_conflicts(stack)?;
@@ -99,12 +100,19 @@ impl Driver<'_> {
             output: None,
             doubts: Vec::new(),
             remarks: Vec::new(),
+            has_outside_cause: false,
+            disturbances: Vec::from_iter(lost_nodes.iter().map(|node| format!("node {node} was no longer available"))),
         };
-        let since = roster_client::now();
+        let start = Observation::read(options, &stack.name).await?;
+        let mut load_version = None;
         let load = async {
             match &definition.load {
                 Load::Http(http) => self.send_requests(&mut run, before, combination, http, progress).await,
-                Load::Own(load) => self.run_custom_load(&mut run, combination, load, progress).await,
+                Load::Own(load) => {
+                    let sampler = Sampler::new(options, stack, load_service.as_str()).await?;
+                    load_version = Some(self.apply(stack).await?.0);
+                    self.run_custom_load(&mut run, combination, load, &sampler, progress).await
+                }
             }
         };
         links::hold(options, &self.client, &definition.links, &self.undo, load).await?;
@@ -112,18 +120,52 @@ impl Driver<'_> {
             run.remarks.push(format!("the phases of the recoveries are not known: {error}"));
         }
 
-        let filter = Some(lookup::by_stack(Some(name.to_owned())));
-        let tasks: Vec<Task> =
-            all(roster_client::tasks(&self.client, wire::ListTasksRequest { filter, all: true }).await?.tasks)?;
-        let restarts = restarts(&tasks, since).filter(|_| run.faults.is_empty());
-        for remark in restarts.into_iter().chain(self.unused_nodes(combination, tasks)) {
-            progress.warn(&remark);
-            run.remarks.push(remark);
+        self.add_history(&mut run, combination, &start, load_version).await?;
+        run.disturbances.iter().for_each(|remark| progress.warn(remark));
+        others.extend(lock::other_experiments(options, &stack.name).await?);
+        run.disturbances.extend(others.iter().map(|other| format!("{other} ran at the same time")));
+        Ok(run)
+    }
+
+    /// Gives a finished run its events, and marks it if it was disturbed.
+    async fn add_history(
+        &self,
+        run: &mut Run,
+        combination: &Combination,
+        start: &Observation,
+        load_version: Option<Version>,
+    ) -> Result<(), Error> {
+        let end = Observation::read(self.connect_options, &combination.loaded.stack.name).await?;
+        let events = start.later_events(&self.client).await?;
+        if events.as_ref().is_none_or(|events| events.iter().any(|event| event.action.is_none())) {
+            run.disturbances.push(
+                "disturbances may have been missed, because events were dropped or a controller is too old".to_owned(),
+            );
         }
-        run.events = self.events(name, run.begun).await?;
+        let history = History {
+            stack: &combination.loaded.stack,
+            load_service: &combination.load_service,
+            start,
+            end: &end,
+            events: &events.unwrap_or_default(),
+            load_version,
+            planned: if run.faults.is_empty() { &[] } else { &combination.definition.faults },
+            own_faults: &self.undo.begun().await,
+        };
+        let causes = history.outside_causes();
+        run.has_outside_cause = !causes.is_empty();
+        run.doubts.extend(causes);
+        for event in history.relevant_events() {
+            let at = i64::try_from(event.at.0).ok().and_then(|micros| Timestamp::from_microsecond(micros).ok());
+            run.events.extend(at.map(|at| Event { at, text: disturbances::describe(event) }));
+        }
         run.events.extend(run.faults.iter().map(|fault| Event { at: fault.at, text: fault.text.clone() }));
         run.events.sort_by_key(|event| event.at);
-        Ok(run)
+        if !run.has_outside_cause {
+            run.disturbances.extend(history.replica_failures());
+            run.disturbances.extend(self.unused_nodes(combination, end.tasks));
+        }
+        Ok(())
     }
 
     async fn send_requests(
@@ -160,7 +202,11 @@ impl Driver<'_> {
                 let levels = counts.iter().map(|count| Level::Users { count: *count, think: *think });
                 measuring.levels(&levels.collect::<Vec<_>>()).await?;
             }
-            Shape::Stages(stages) => measuring.stages(stages).await?,
+            Shape::Stages { stages, think } => {
+                let level = Level::Stages { stages: stages.clone(), think: *think };
+                measuring.warm_up(&level).await?;
+                measuring.timeline(&level, Stage::total_length(stages)).await?;
+            }
         }
         Findings {
             steps: run.steps,
@@ -177,12 +223,11 @@ impl Driver<'_> {
         run: &mut Run,
         combination: &Combination,
         load: &OwnLoad,
+        sampler: &Sampler<'_>,
         progress: &Progress,
     ) -> Result<(), Error> {
         let Combination { definition, loaded, load_service, .. } = combination;
-        let sampler = Sampler::new(self.connect_options, &loaded.stack, load_service.as_str()).await?;
         progress.now(&format!("running {load_service}"));
-        self.apply(&loaded.stack).await?;
         let load = CustomLoad { client: &self.client, options: self.connect_options, combination, load };
         let mut replicas = load.until_started(definition.start_timeout.unwrap_or(STACK_TIMEOUT)).await?;
         let start_spread = replicas.spread;
@@ -210,7 +255,13 @@ impl Driver<'_> {
             }
             run.faults = injected.take();
             run.remarks.extend(usage.as_ref().err().map(|error| format!("the resource usage is not known: {error}")));
-            run.steps.push(Step { begun, usage: usage.unwrap_or_default(), replicas: counts, ..Step::default() });
+            run.steps.push(Step {
+                begun,
+                usage: usage.unwrap_or_default(),
+                replicas: counts.ready,
+                wanted: counts.wanted,
+                ..Step::default()
+            });
         }
         progress.now("saving the output");
         load.record(replicas, start_spread, &self.directory.join(format!("runs/{}", run.number)), run).await
@@ -250,13 +301,10 @@ impl Driver<'_> {
         planned: &[PlannedFault],
         stack: &str,
     ) -> Result<Vec<InjectedFault>, Error> {
+        measuring.warm_up(level).await?;
         let length = match level {
-            Level::Stages(stages) => measuring.warm_up_for_stages(stages).await?,
-            _ => {
-                measuring.warm_up(level, Instant::now()).await?;
-                let last = planned.iter().map(|fault| fault.at + fault.lasts).max().unwrap_or_default();
-                last.max(self.pace.faulted) + self.pace.recovery
-            }
+            Level::Stages { stages, .. } => Stage::total_length(stages),
+            _ => duration::fault_step(planned, self.pace),
         };
         let (injector, injected) = (self.injector(stack), RefCell::default());
         tokio::try_join!(measuring.timeline(level, length), injector.inject(planned, &injected))?;
@@ -339,28 +387,4 @@ impl Driver<'_> {
         }
         Ok(())
     }
-
-    async fn events(&self, stack: &str, since: Timestamp) -> Result<Vec<Event>, Error> {
-        let filter = Some(lookup::by_stack(Some(stack.to_owned())));
-        let request = wire::EventsRequest { follow: false, filter, ..Default::default() };
-        let mut stream = self.client.clone().events(request).await?.into_inner();
-        let since = time::Timestamp(u64::try_from(since.as_microsecond()).unwrap_or_default());
-        let mut events = Vec::new();
-        while let Some(event) = stream.message().await? {
-            let event = report::Event::try_from(event)?;
-            if event.at >= since {
-                let at = i64::try_from(event.at.0).ok().and_then(|micros| Timestamp::from_microsecond(micros).ok());
-                let cause = event.cause.as_ref().map(|cause| format!(": {cause}")).unwrap_or_default();
-                events.extend(at.map(|at| Event { at, text: clean(&format!("{}{cause}", event.message)) }));
-            }
-        }
-        Ok(events)
-    }
-}
-
-/// A remark if replicas have failed under the load. That may be the finding, so it does not exclude the run.
-fn restarts(tasks: &[Task], since: time::Timestamp) -> Option<String> {
-    let restarted = tasks.iter().filter(|task| task.past.last_restart.is_some_and(|at| at >= since));
-    let names = Vec::from_iter(restarted.map(Task::name).collect_set()).join(", ");
-    (!names.is_empty()).then(|| format!("{names} exited and restarted during the run: see events.json"))
 }

@@ -29,7 +29,8 @@ const EXEC_OUTPUT_BYTES: usize = 2048;
 
 /// The load of a run with faults, from the cell's approximate throughput without faults; `None` if that is unknown.
 pub(super) fn level(cell: &Cell, before: &[Run], shape: &Shape) -> Option<Level> {
-    let of_cell = || before.iter().filter(|run| run.cell == *cell && run.kind != Kind::Faults);
+    let of_cell =
+        || before.iter().filter(|run| run.cell == *cell && run.kind != Kind::Faults && !run.has_outside_cause);
     let held = of_cell().flat_map(|run| &run.steps).filter(|step| step.held != Some(false) && !step.overloaded);
     match shape {
         Shape::Search => {
@@ -41,7 +42,7 @@ pub(super) fn level(cell: &Cell, before: &[Run], shape: &Shape) -> Option<Level>
         Shape::Users { think, .. } => {
             held.filter_map(|step| step.users).max().map(|count| Level::Users { count, think: *think })
         }
-        Shape::Stages(stages) => Some(Level::Stages(stages.clone())),
+        Shape::Stages { stages, think } => Some(Level::Stages { stages: stages.clone(), think: *think }),
     }
 }
 

@@ -41,7 +41,23 @@ pub(super) enum Level {
         count: u32,
         think: Duration,
     },
-    Stages(Vec<Stage>),
+    /// With `think`, the stages give numbers of users instead of rates.
+    Stages {
+        stages: Vec<Stage>,
+        think: Option<Duration>,
+    },
+}
+
+impl Level {
+    /// The constant load with which this one begins.
+    pub(super) fn initial(&self) -> Self {
+        let Self::Stages { stages, think } = self else { return self.clone() };
+        let load = stages.first().map_or(0.0, |stage| stage.from);
+        match *think {
+            Some(think) => Self::Users { count: load as u32, think },
+            None => Self::Rate(load),
+        }
+    }
 }
 
 impl fmt::Display for Level {
@@ -51,7 +67,8 @@ impl fmt::Display for Level {
             Self::Rate(rate) => write!(f, "{rate:.0} requests per second"),
             Self::Users { count: 1, .. } => write!(f, "1 user"),
             Self::Users { count, .. } => write!(f, "{count} users"),
-            Self::Stages(stages) => write!(f, "up to {:.0} requests per second", Stage::peak(stages)),
+            Self::Stages { stages, think: Some(_) } => write!(f, "up to {} users", Stage::peak(stages)),
+            Self::Stages { stages, think: None } => write!(f, "up to {:.0} requests per second", Stage::peak(stages)),
         }
     }
 }
@@ -153,16 +170,24 @@ impl Generators {
             let needed = 2.0 * rate / generators * self.bound.as_secs_f64();
             format!("--connections={:.0}", needed.clamp(MIN_CONNECTIONS, MAX_CONNECTIONS))
         };
+        let users = |count: f64| (index..count as usize).step_by(self.tasks.len()).len();
+        let millis = |stage: &Stage| (stage.seconds * 1000.0).max(1.0).round();
         Some(match level {
             Level::Rate(rate) => vec![format!("--rate={}", rate / generators), length, connections(*rate)],
             Level::Users { count, think } => {
-                let users = (index..*count as usize).step_by(self.tasks.len()).len();
+                let users = users(f64::from(*count));
                 (users > 0)
                     .then(|| vec![format!("--users={users}"), format!("--think={}ms", think.as_millis()), length])?
             }
-            Level::Stages(stages) => {
-                let stage = |Stage { from, to, seconds }: &Stage| {
-                    format!("--stage={}-{}:{:.0}ms", from / generators, to / generators, (seconds * 1000.0).max(1.0))
+            Level::Stages { stages, think: Some(think) } => {
+                let stage = |stage: &Stage| {
+                    format!("--user-stage={}-{}:{}ms", users(stage.from), users(stage.to), millis(stage))
+                };
+                stages.iter().map(stage).chain([format!("--think={}ms", think.as_millis())]).collect()
+            }
+            Level::Stages { stages, think: None } => {
+                let stage = |stage: &Stage| {
+                    format!("--stage={}-{}:{}ms", stage.from / generators, stage.to / generators, millis(stage))
                 };
                 stages.iter().map(stage).chain([connections(Stage::peak(stages))]).collect()
             }
@@ -175,6 +200,7 @@ fn arguments(http: &Http) -> Vec<String> {
     words.extend(http.urls.iter().map(|(url, _)| url.clone()));
     words.extend(http.urls.iter().map(|(_, weight)| format!("--weights={weight}")));
     words.extend(http.timeout.iter().map(|timeout| format!("--timeout={}ms", timeout.as_millis().max(1))));
+    words.extend(http.statuses.iter().map(|status| format!("--statuses={status}")));
     words.extend(http.method.iter().map(|method| format!("--method={method}")));
     words.extend(http.headers.iter().map(|(name, value)| format!("--header={name}: {value}")));
     words.extend(http.body.iter().map(|body| format!("--body={body}")));

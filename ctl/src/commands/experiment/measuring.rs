@@ -81,7 +81,7 @@ impl Measuring<'_> {
     /// Measures at the rates or with the users given in the experiment file.
     pub(super) async fn levels(&mut self, levels: &[Level]) -> Result<(), Error> {
         if let Some(first) = levels.first() {
-            self.warm_up(first, Instant::now()).await?;
+            self.warm_up(first).await?;
         }
         for level in levels {
             self.conclusive_step(level, self.pace.step).await?;
@@ -89,23 +89,10 @@ impl Measuring<'_> {
         Ok(())
     }
 
-    pub(super) async fn stages(&mut self, stages: &[Stage]) -> Result<(), Error> {
-        let length = self.warm_up_for_stages(stages).await?;
-        self.timeline(&Level::Stages(stages.to_vec()), length).await
-    }
-
-    /// Returns the total length of the stages.
-    pub(super) async fn warm_up_for_stages(&mut self, stages: &[Stage]) -> Result<Duration, Error> {
-        self.warm_up(&Level::Rate(stages.first().map_or(0.0, |stage| stage.from)), Instant::now()).await?;
-        Ok(Duration::from_secs_f64(stages.iter().map(|stage| stage.seconds).sum()))
-    }
-
-    /// Measures one step during which the replicas are counted. It cannot be repeated: it has changed the stack.
+    /// Measures one step with stages or faults. It cannot be repeated: it has changed the stack.
     pub(super) async fn timeline(&mut self, level: &Level, length: Duration) -> Result<(), Error> {
-        let (measured, mut replicas) = tokio::join!(self.step(level, length, 0), self.sampler.replicas(sleep(length)));
-        replicas.values_mut().for_each(|counts| counts.resize(length.as_secs() as usize, None));
-        let (step, _, remarks) = measured?;
-        self.found.steps.push(Step { replicas, ..step });
+        let (step, _, remarks) = self.step(level, length, 0).await?;
+        self.found.steps.push(step);
         self.note(remarks);
         Ok(())
     }
@@ -170,8 +157,12 @@ impl Measuring<'_> {
         self.progress.now(&format!("step {number}: {level}{again}"));
         let sending = self.generators.send(level, length, self.seed(number));
         // Sampling ends before the wait for the last responses, which would lower the means.
-        let sampling = async { Ok(self.sampler.usage(sleep(length)).await) };
-        let (measured, mut usage) = tokio::try_join!(sending, sampling)?;
+        let sampling =
+            async { Ok(tokio::join!(self.sampler.usage(sleep(length)), self.sampler.replicas(sleep(length)))) };
+        let (measured, (mut usage, mut replicas)) = tokio::try_join!(sending, sampling)?;
+        for counts in replicas.ready.values_mut().chain(replicas.wanted.values_mut()) {
+            counts.resize(length.as_secs().max(1) as usize, None);
+        }
         if let Ok(usage) = &mut usage {
             // The built-in generators measure their own thread, in `busy`.
             usage.replicas.retain(|replica| !replica.is_load);
@@ -196,7 +187,8 @@ impl Measuring<'_> {
         let (rate, users, stages) = match level {
             Level::Rate(rate) => (*rate, None, Vec::new()),
             Level::Users { count, .. } => (throughput, Some(*count), Vec::new()),
-            Level::Stages(stages) => (Stage::peak(stages), None, stages.clone()),
+            Level::Stages { stages, think: Some(_) } => (throughput, Some(Stage::peak(stages) as u32), stages.clone()),
+            Level::Stages { stages, think: None } => (Stage::peak(stages), None, stages.clone()),
         };
         let (late, busy) = ends().fold((0, 0.0), |(late, busy), end| (end.late.max(late), end.busy.max(busy)));
         let (begun, seconds, usage) = (measured.begun, measured.seconds, usage.unwrap_or_default());
@@ -215,7 +207,8 @@ impl Measuring<'_> {
             completions,
             overloaded,
             timeout: self.generators.timeout().as_micros().try_into().ok(),
-            ..Step::default()
+            replicas: replicas.ready,
+            wanted: replicas.wanted,
         };
         Ok((step, measured.responses, warning.into_iter().chain(unread).collect()))
     }
@@ -246,13 +239,16 @@ impl Measuring<'_> {
         Ok(())
     }
 
-    /// Checks the URLs, and runs the rest of the warm-up that started at `begun`.
-    pub(super) async fn warm_up(&mut self, level: &Level, begun: Instant) -> Result<(), Error> {
-        let left = self.pace.warm_up.saturating_sub(begun.elapsed());
+    /// Checks the URLs, and sends the load with which `level` begins.
+    pub(super) async fn warm_up(&mut self, level: &Level) -> Result<(), Error> {
         self.check_urls().await?;
-        let sends_any = !matches!(level, Level::Rate(rate) if rate * left.as_secs_f64() < 1.0);
-        if left > MIN_WARM_UP && sends_any {
-            self.unrecorded(level, left).await?;
+        let (level, length) = (level.initial(), self.pace.warm_up);
+        let sends_any = match level {
+            Level::Rate(rate) => rate * length.as_secs_f64() >= 1.0,
+            _ => !matches!(level, Level::Users { count: 0, .. }),
+        };
+        if length > MIN_WARM_UP && sends_any {
+            self.unrecorded(&level, length).await?;
             self.recover().await?;
         }
         Ok(())
@@ -282,7 +278,7 @@ async fn check_url(
     }
     Err(Error::Refused(format!(
         "all {sent} requests to {url} failed, even without load: {}. Check the URL's service name, container port and \
-         path, and give a service that starts slowly a healthcheck",
+         path, and give a service that starts slowly a healthcheck. If a status is expected, list it in `statuses`",
         Vec::from_iter(reasons).join(", ")
     )))
 }

@@ -21,15 +21,13 @@ pub(super) struct Nodes {
 impl Nodes {
     pub(super) async fn choose(client: &mut Client, from: Option<&(String, String)>) -> Result<Self, Error> {
         let all = node_list::listed(client).await?.nodes;
-        let usable =
-            |node: &&Node| node.state == NodeState::Ready && node.current_availability() == Availability::Active;
         let is_meant = |node: &&Node| match from {
             Some((label, value)) => node.all_labels().get(label.as_str()).is_some_and(|its| its == value),
             None => true,
         };
         let generators: Vec<String> =
-            all.iter().filter(usable).filter(is_meant).map(|node| node.id.to_string()).collect();
-        let others = all.iter().filter(usable).filter(|node| from.is_none() || !is_meant(node));
+            all.iter().filter(|node| is_usable(node)).filter(is_meant).map(|node| node.id.to_string()).collect();
+        let others = all.iter().filter(|node| is_usable(node)).filter(|node| from.is_none() || !is_meant(node));
         let mut services: Vec<String> = others.map(|node| node.id.to_string()).collect();
         services.sort();
         match from {
@@ -51,6 +49,14 @@ impl Nodes {
         names.filter(|name| !self.services.contains(name) && !self.generators.contains(name)).collect()
     }
 
+    /// The nodes that were usable when the experiment began, and are not now.
+    pub(super) async fn lost(&self, client: &Client) -> Result<Vec<String>, Error> {
+        let mut usable = node_list::listed(&mut client.clone()).await?.nodes;
+        usable.retain(is_usable);
+        let lost = self.all.iter().filter(|node| is_usable(node) && usable.iter().all(|other| other.id != node.id));
+        Ok(lost.map(|node| node.id.to_string()).collect())
+    }
+
     /// A description of the hosts that changes only when the hosts do.
     pub(super) fn environment(&self) -> Value {
         let node = |node: &Node| {
@@ -67,4 +73,8 @@ impl Nodes {
         };
         json!({"rctl": env!("CARGO_PKG_VERSION"), "nodes": self.all.iter().map(node).collect::<Vec<_>>()})
     }
+}
+
+fn is_usable(node: &Node) -> bool {
+    node.state == NodeState::Ready && node.current_availability() == Availability::Active
 }

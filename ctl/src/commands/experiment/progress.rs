@@ -8,6 +8,7 @@ use std::{
 use roster_experiment::Run;
 use roster_model::units::HumanDuration;
 
+use super::duration::rounded;
 use crate::render::{
     style::{BUSY, FAINT},
     table::clean,
@@ -51,6 +52,11 @@ impl Progress {
         self.print(&format!("{BUSY}warning:{BUSY:#} {text}"));
     }
 
+    /// Accounts for a run that must be repeated.
+    pub(super) fn extend(&mut self, estimate: Duration) {
+        self.left += estimate;
+    }
+
     pub(super) fn done(&mut self, what: &str, run: &Run, took: Duration) {
         self.expected += took;
         self.left = self.left.saturating_sub(took);
@@ -58,7 +64,7 @@ impl Progress {
         for doubt in &run.doubts {
             self.print(&format!("    {BUSY}excluded:{BUSY:#} {doubt}"));
         }
-        let output = run.output.iter().filter(|_| !run.doubts.is_empty());
+        let output = run.output.iter().filter(|_| !run.doubts.is_empty() && !run.has_outside_cause);
         let lines: Vec<&str> = output.flat_map(|output| output.text.lines()).collect();
         for line in &lines[lines.len().saturating_sub(LAST_LINES)..] {
             self.print(&format!("    | {}", clean(line)));
@@ -78,8 +84,6 @@ impl Progress {
             true => 1.0,
             false => self.begun.elapsed().as_secs_f64() / self.expected.as_secs_f64(),
         };
-        let seconds = self.left.as_secs_f64() * factor;
-        // Round to whole minutes, except in the last two.
-        Duration::from_secs(if seconds > 120.0 { (seconds / 60.0).round() as u64 * 60 } else { seconds as u64 })
+        rounded(self.left.mul_f64(factor))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use roster_experiment::{Experiment, Kind, ResultsDir, Run, compare, missed_combinations, summary};
+use roster_experiment::{Experiment, ResultsDir, Run, compare, missed_combinations, summary};
 
 use super::refused;
 use crate::{
@@ -38,6 +38,12 @@ pub(super) fn tell(experiment: &Experiment, runs: &[Run], report: &Path) -> Resu
                 && (&later.cell, later.repetition, later.kind) == (&run.cell, run.repetition, run.kind)
         })
     };
+    let disturbed = runs.iter().filter(|run| run.has_outside_cause && !is_repeated(run)).count();
+    if disturbed > 0 {
+        return Err(Error::Missed(format!(
+            "{disturbed} of the runs were disturbed in every attempt: end the cause, and run the same command again"
+        )));
+    }
     let custom = || runs.iter().filter(|run| run.output.is_some() && !is_repeated(run));
     let (failed, missed) = (custom().filter(|run| !run.is_valid()).count(), missed_combinations(experiment, runs));
     if failed > 0 {
@@ -48,7 +54,7 @@ pub(super) fn tell(experiment: &Experiment, runs: &[Run], report: &Path) -> Resu
     } else if missed > 0 {
         return Err(Error::Missed(format!("a metric's `min` or `max` was missed in {missed} of the combinations")));
     }
-    let is_test = |run: &&Run| matches!(run.kind, Kind::Rates | Kind::Users | Kind::Stages) && !is_repeated(run);
+    let is_test = |run: &&Run| run.kind.is_given_load() && !is_repeated(run);
     let steps = || runs.iter().filter(is_test).flat_map(|run| &run.steps);
     match steps().filter(|step| step.held == Some(false)).count() {
         0 => Ok(Outcome::Done),

@@ -84,12 +84,18 @@ impl Undo {
         Ok(())
     }
 
+    /// The faults and links that the run has begun.
+    pub(super) async fn begun(&self) -> Vec<Fault> {
+        let requests = self.faults.borrow().clone();
+        join_all(requests).await.into_iter().flatten().collect()
+    }
+
     /// Ends whatever is still active. Tries everything, and returns the first error.
     pub(super) async fn end_all(&self, client: &Client, options: &ConnectOptions) -> Result<(), Error> {
-        let (nodes, requests) = (self.drained.borrow().clone(), self.faults.borrow().clone());
+        let nodes = self.drained.borrow().clone();
         let activated = join_all(nodes.iter().map(|node| self.activate(client, node))).await;
-        let faults = join_all(requests).await;
-        let ended = join_all(faults.iter().flatten().map(|fault| end(options, fault))).await;
+        let faults = self.begun().await;
+        let ended = join_all(faults.iter().map(|fault| end(options, fault))).await;
         self.faults.borrow_mut().clear();
         activated.into_iter().chain(ended).collect()
     }

@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, path::PathBuf, pin::pin, time::Duration};
 
 use roster_client::{Client, ConnectOptions, Transport, all, lookup};
-use roster_experiment::{NodeUsage, ReplicaUsage, Usage};
+use roster_experiment::{NodeUsage, ReplicaCounts, ReplicaUsage, Usage};
 use roster_model::{
-    collect::CollectBTree,
+    report::ServiceView,
     spec::{Resources, StackSpec},
     task::{Desired, Task},
 };
@@ -31,8 +31,11 @@ const SAMPLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The CFS period in microseconds, unless the spec sets one.
 const CPU_PERIOD: u64 = 100_000;
 
-/// For each service, the replicas that are up in each second. `None`: no controller responded within that second.
-type ReplicaCounts = BTreeMap<String, Vec<Option<u32>>>;
+#[derive(Default)]
+pub(super) struct Counts {
+    pub(super) ready: ReplicaCounts,
+    pub(super) wanted: ReplicaCounts,
+}
 
 pub(super) struct Sampler<'a> {
     client: Client,
@@ -52,7 +55,7 @@ impl<'a> Sampler<'a> {
     }
 
     /// Samples until `work` completes. The load must have ended by then.
-    pub(super) async fn during<T>(&self, work: impl Future<Output = T>) -> (T, Result<Usage, String>, ReplicaCounts) {
+    pub(super) async fn during<T>(&self, work: impl Future<Output = T>) -> (T, Result<Usage, String>, Counts) {
         let end = CancellationToken::new();
         let work = async {
             let output = work.await;
@@ -125,32 +128,43 @@ impl<'a> Sampler<'a> {
     }
 
     /// Counts the replicas until `end`, except those of the load service.
-    pub(super) async fn replicas(&self, end: impl Future<Output = ()>) -> ReplicaCounts {
-        let services = self.stack.services.keys().filter(|service| service.as_str() != self.load_service);
-        let mut counts: ReplicaCounts = services.map(|service| (service.to_string(), Vec::new())).collect_map();
+    pub(super) async fn replicas(&self, end: impl Future<Output = ()>) -> Counts {
+        let mut counts = Counts::default();
         let start = Instant::now() + START_DELAY;
         let mut end = pin!(end);
         for second in 0..MAX_COUNTED_SECONDS {
             if timeout_at(start + Duration::from_secs(second), end.as_mut()).await.is_ok() {
                 break;
             }
-            let request = wire::ListTasksRequest {
-                filter: Some(lookup::by_stack(Some(self.stack.name.to_string()))),
-                all: false,
-            };
-            let listed = timeout(Duration::from_secs(1), roster_client::tasks(&self.client, request)).await;
-            let tasks: Option<Vec<Task>> = listed.ok().and_then(Result::ok).and_then(|listed| all(listed.tasks).ok());
-            for (service, counts) in &mut counts {
-                let serves = |task: &&Task| {
-                    task.service.name.as_str() == service
-                        && task.desired == Desired::Run
-                        && task.is_up()
-                        && !task.is_unknown()
-                };
-                counts.push(tasks.as_ref().map(|tasks| tasks.iter().filter(serves).count() as u32));
+            let listed = timeout(Duration::from_secs(1), self.list()).await.ok().and_then(Result::ok);
+            for service in self.stack.services.keys().filter(|service| service.as_str() != self.load_service) {
+                let (mut ready, mut wanted) = (None, None);
+                if let Some((tasks, views)) = &listed {
+                    let serves = |task: &&Task| {
+                        task.service.name == *service
+                            && task.desired == Desired::Run
+                            && task.is_up()
+                            && !task.is_unknown()
+                    };
+                    ready = Some(tasks.iter().filter(serves).count() as u32);
+                    wanted = views
+                        .iter()
+                        .find(|view| view.id.name == *service)
+                        .map(|view| view.wanted.saturating_sub(view.finished));
+                }
+                counts.ready.entry(service.to_string()).or_default().push(ready);
+                counts.wanted.entry(service.to_string()).or_default().push(wanted);
             }
         }
         counts
+    }
+
+    async fn list(&self) -> Result<(Vec<Task>, Vec<ServiceView>), Error> {
+        let filter = Some(lookup::by_stack(Some(self.stack.name.to_string())));
+        let tasks = roster_client::tasks(&self.client, wire::ListTasksRequest { filter: filter.clone(), all: false });
+        let services = roster_client::services(&self.client, wire::ListServicesRequest { filter, containers: false });
+        let (tasks, services) = tokio::try_join!(tasks, services)?;
+        Ok((all(tasks.tasks)?, all(services.services)?))
     }
 }
 
