@@ -62,3 +62,15 @@ fn the_custom_autoscaler_follows_the_load() {
         assert!(results.text("report.html").to_lowercase().contains("replica-seconds"));
     });
 }
+
+#[test]
+#[ignore = "needs root"]
+fn autoscaling_lowers_the_response_time_of_changing_users() {
+    with_results("changing-users", |results| {
+        let steps = results.table("steps.csv");
+        assert!(steps.iter().all(|step| step["users"] == "25" && step["errors"] == "0"), "{steps:?}");
+        let latency = |max: &str| number(&steps.iter().find(|step| step["vary.MAX"] == max).unwrap()["mean_ms"]);
+        assert!(latency("1") > 2.0 * latency("8"), "{steps:?}");
+        assert!(results.text("report.html").contains("At up to 25 users with MAX 8, web went from "));
+    });
+}
