@@ -40,7 +40,7 @@ const ZEROS: [u8; 8192] = [0; 8192];
 pub(super) struct Journal {
     segments: [Segment; 2],
     current: usize,
-    /// The segment size, in bytes, at which writing switches to the other segment.
+    /// The preallocated size of a segment, in bytes.
     limit: u64,
     salt: Salt,
     buffer: Vec<u8>,
@@ -125,10 +125,14 @@ impl Journal {
         }
     }
 
-    /// The sequence up to which sled must have everything before the next batch can be appended.
-    pub(super) fn needs_checkpoint(&self) -> Option<u64> {
-        let is_full = self.segments[self.current].end >= self.limit;
-        is_full.then_some(self.segments[1 - self.current].last)
+    /// The sequence up to which sled must have everything before this batch can be appended.
+    pub(super) fn needs_checkpoint(&self, batch: &Batch) -> Option<u64> {
+        self.needs_switch(batch).then_some(self.segments[1 - self.current].last)
+    }
+
+    /// A segment cannot grow on a full disk, so it grows only for a batch that is larger than all of it.
+    fn needs_switch(&self, batch: &Batch) -> bool {
+        self.used() > 0 && self.used() + encoded_length(batch) > self.limit
     }
 
     /// Bytes used in the current segment.
@@ -139,12 +143,13 @@ impl Journal {
     /// Appends a batch, which is durable on return. The checkpoint that [`Self::needs_checkpoint`] asked for must be
     /// done.
     pub(super) fn append(&mut self, sequence: u64, batch: &Batch) -> Result<(), DiskError> {
-        if self.segments[self.current].end >= self.limit {
+        if self.needs_switch(batch) {
             self.current = 1 - self.current;
             self.segments[self.current].end = 0;
         }
         self.buffer.clear();
         encode(self.salt, sequence, batch, &mut self.buffer);
+        debug_assert_eq!(self.buffer.len() as u64, encoded_length(batch));
         let segment = &mut self.segments[self.current];
         let written = segment.file.write_all_at(&self.buffer, segment.end).and_then(|()| segment.file.sync_data());
         written.map_err(DiskError::failed_to("write", &segment.path))?;
@@ -239,6 +244,12 @@ fn encode(salt: Salt, sequence: u64, batch: &Batch, buffer: &mut Vec<u8>) {
     buffer.resize(buffer.len().next_multiple_of(ALIGNMENT as usize), 0);
 }
 
+fn encoded_length(batch: &Batch) -> u64 {
+    let parts = batch.puts.iter().flat_map(|(key, record)| [key, record]).chain(&batch.removals);
+    let payload = size_of::<u32>() + parts.map(|part| size_of::<u32>() + part.len()).sum::<usize>();
+    ((HEADER + payload) as u64).next_multiple_of(ALIGNMENT)
+}
+
 /// Decodes the record at the start of `bytes`.
 fn decode(salt: Salt, bytes: &[u8]) -> Option<Entry> {
     let mut fields = Fields(bytes);
@@ -305,7 +316,7 @@ mod tests {
         let (mut journal, _) = Journal::open(path, LIMIT, STORE).unwrap();
         let mut checkpoint = 0;
         for sequence in from..=until {
-            checkpoint = journal.needs_checkpoint().unwrap_or(checkpoint).max(checkpoint);
+            checkpoint = journal.needs_checkpoint(&batch(sequence)).unwrap_or(checkpoint).max(checkpoint);
             journal.append(sequence, &batch(sequence)).unwrap();
         }
         checkpoint + 1

@@ -89,7 +89,7 @@ impl Drop for Writer {
 
 impl WriterState {
     fn write(&mut self, batch: Batch, witness: Witness) -> Result<(), DiskError> {
-        match self.journal.needs_checkpoint() {
+        match self.journal.needs_checkpoint(&batch) {
             Some(sequence) => {
                 self.checkpointer.wait_for(sequence)?;
                 self.checkpointer.seal();

@@ -125,6 +125,17 @@ impl RecordingDisk {
     fn capture(&self) {
         self.film.lock().unwrap().push(image(&self.dir));
     }
+
+    /// A write that overwrites a segment waits until sled has flushed its records, so those are two steps.
+    fn capture_forced_checkpoint(&self, before: &Image) {
+        let mut between = image(&self.dir);
+        for (path, bytes) in before.iter().filter(|(path, _)| path.starts_with("journal")) {
+            between.insert(path.clone(), bytes.clone());
+        }
+        if between != *before {
+            self.film.lock().unwrap().push(between);
+        }
+    }
 }
 
 impl Disk for RecordingDisk {
@@ -138,9 +149,12 @@ impl Disk for RecordingDisk {
 
     async fn write(&mut self, batch: Batch, witness: Witness) -> Result<(), DiskError> {
         let sequence = witness.sequence;
+        let before = image(&self.dir);
         self.disk.write(batch, witness).await?;
         if matches!(self.script, CheckpointMode::HandOver) {
             self.disk.rest();
+        } else {
+            self.capture_forced_checkpoint(&before);
         }
         self.capture();
         if matches!(self.script, CheckpointMode::CatchUp) && sequence.is_multiple_of(5) {
