@@ -26,7 +26,7 @@ use super::{
     disk::Batch,
     error::{DiskError, OpenError},
     record::Key,
-    reserve::Reserve,
+    reserve::{Reserve, spare_bytes},
     witness::Witness,
 };
 
@@ -36,6 +36,7 @@ use super::{
 /// it can deadlock: the caller waits for a queued truncation of the file while it holds a lock that the threads need.
 /// With the pages that sled splits and relocates, a record fills up to about 34 KiB, so these fill at most five buffers.
 const RECORDS_PER_FLUSH: usize = 48;
+const MAX_FLUSH_BYTES: u64 = 5 * (512 << 10);
 /// How often a postponed checkpoint checks whether the disk has space again.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -326,9 +327,8 @@ fn write_part(db: &sled::Db, part: Writes) -> sled::Result<()> {
 
 impl Target {
     fn write(&self, writes: Writes, witness: &Witness) -> Result<(), DiskError> {
-        self.reserve.release_if_needed()?;
         self.write_db(writes)?;
-        self.reserve.refill();
+        self.reserve.refill(&self.db_file);
         self.witness_file
             .write_all_at(&witness.to_bytes(), witness.offset())
             .and_then(|()| self.witness_file.sync_data())
@@ -338,6 +338,9 @@ impl Target {
     /// Applies the writes to sled and flushes them.
     pub(super) fn write_db(&self, writes: Writes) -> Result<(), DiskError> {
         for part in split(writes) {
+            if spare_bytes(&self.db_file).map_err(DiskError::failed_to("measure", &self.db_path))? < MAX_FLUSH_BYTES {
+                self.reserve.release_if_needed()?;
+            }
             write_part(&self.db, part).map_err(DiskError::failed_to("write to", &self.db_path))?;
         }
         if self.synchronous {

@@ -1,16 +1,18 @@
-//! A ballast file, whose space sled gets when it must write to a disk that something else has filled.
+//! Disk space for sled, for when something else has filled the disk. It is used in this order:
 //!
-//! A container that keeps writing competes for released space, so this is the last resort: checkpoints are postponed
-//! while the preallocated journal has room.
+//! 1. Checkpoints are postponed while the preallocated journal has room.
+//! 2. sled's file has space allocated beyond its end, which nothing else can take.
+//! 3. A ballast file is removed, also for the files that sled creates when it opens. A container that keeps writing
+//!    competes for that space.
 
 use std::{
-    fs::OpenOptions,
+    fs::{File, OpenOptions},
     io,
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
 
-use nix::fcntl::posix_fallocate;
+use nix::fcntl::{FallocateFlags, fallocate, posix_fallocate};
 use roster_util::disk_space::{available_to_root, room};
 
 use crate::error::DiskError;
@@ -30,7 +32,8 @@ impl Reserve {
 
     /// If the disk cannot be measured, the next write reports what is wrong with it.
     pub(super) fn is_needed(&self) -> bool {
-        available_to_root(&self.directory).is_ok_and(|available| available.bytes < self.bytes)
+        available_to_root(&self.directory)
+            .is_ok_and(|available| available.bytes < self.bytes || available.inodes == Some(0))
     }
 
     pub(super) fn release_if_needed(&self) -> Result<(), DiskError> {
@@ -46,9 +49,23 @@ impl Reserve {
     }
 
     /// Allocates as much of the reserve as fits. The store also works without it.
-    pub(super) fn refill(&self) {
-        if let Err(error) = self.allocate() {
+    pub(super) fn refill(&self, db: &File) {
+        if let Err(error) = self.preallocate(db).and(self.allocate()) {
             tracing::warn!(path = %self.path().display(), %error, "cannot reserve disk space for the controller");
+        }
+    }
+
+    fn preallocate(&self, db: &File) -> io::Result<()> {
+        let spare = spare_bytes(db)?;
+        let wanted = self.bytes.min(spare + available_to_root(&self.directory)?.bytes);
+        if wanted <= spare {
+            return Ok(());
+        }
+        // From the start, because sled leaves holes that it fills later.
+        let length = (db.metadata()?.len() + wanted).try_into().map_err(io::Error::other)?;
+        match fallocate(db, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, length) {
+            Ok(()) | Err(nix::Error::EOPNOTSUPP) => Ok(()),
+            Err(errno) => Err(errno.into()),
         }
     }
 
@@ -66,4 +83,10 @@ impl Reserve {
     fn path(&self) -> PathBuf {
         self.directory.join("reserve")
     }
+}
+
+/// By how much a file can grow without taking space from its disk.
+pub(super) fn spare_bytes(file: &File) -> io::Result<u64> {
+    let metadata = file.metadata()?;
+    Ok((metadata.blocks() * 512).saturating_sub(metadata.len()))
 }

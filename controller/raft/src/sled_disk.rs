@@ -136,7 +136,7 @@ impl SledDisk {
             reserve,
         };
         let done = replay_journal(&target, found).map_err(unreadable)?;
-        target.reserve.refill();
+        target.reserve.refill(&target.db_file);
         journal.restart();
         let checkpointer = Arc::new(Checkpointer::start(target, pace.idle, done)?);
         let desk = WriterState { journal, checkpointer: checkpointer.clone(), hand_over_at: pace.hand_over_at };

@@ -15,6 +15,17 @@ fn stack(name: &str, command: &str, extra: &str) -> String {
     )
 }
 
+/// Also returns the controller's directory.
+fn daemons_on_one_disk(size: &str) -> (Cluster, PathBuf) {
+    let mut cluster = Cluster::start_on_a_small_disk("agent", size);
+    let directory = cluster.path("agent").with_file_name("controller");
+    cluster.stop_controller();
+    run(Command::new("mv").arg(cluster.path("controller")).arg(&directory)).expect("the disk has space");
+    std::os::unix::fs::symlink(&directory, cluster.path("controller")).expect("the directory has moved");
+    cluster.start_controller();
+    (cluster, directory)
+}
+
 /// A file of the cgroup above all containers, by its names in cgroup v1 and v2.
 fn parent_cgroup_file(cluster: &Cluster, controller: &str, [v1, v2]: [&str; 2]) -> PathBuf {
     let root = Path::new("/sys/fs/cgroup");
@@ -80,12 +91,7 @@ fn a_node_without_memory_spares_reservations_and_names_its_largest_container() {
 #[test]
 #[ignore = "needs root"]
 fn a_container_that_fills_the_disk_of_both_daemons_can_be_removed() {
-    let mut cluster = Cluster::start_on_a_small_disk("agent", "200m");
-    let directory = cluster.path("agent").with_file_name("controller");
-    cluster.stop_controller();
-    run(Command::new("mv").arg(cluster.path("controller")).arg(&directory)).expect("the disk has space");
-    std::os::unix::fs::symlink(&directory, cluster.path("controller")).expect("the directory has moved");
-    cluster.start_controller();
+    let (mut cluster, directory) = daemons_on_one_disk("200m");
     let until_full = |expected: bool| {
         wait::until("the free space to change", || {
             let is_full = roster_util::disk_space::is_full(&directory).expect("the disk is mounted");
@@ -127,5 +133,93 @@ fn both_prunes_remove_finished_one_offs() {
         });
         cluster.until_running(2);
     }
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_log_of_a_failed_container_names_the_process_limit_that_was_reached() {
+    let cluster = Cluster::start();
+    let fork = |count: u32| format!("for i in $$(seq {count}); do sleep 1000 & done; wait");
+    let until_logged = |name: &str, limit: u32, expected: &str| {
+        let spec = cluster.spec(&stack(name, &fork(30), &format!("pids_limit: {limit}\n    restart: 'no'")));
+        cluster.ok(&["apply", "--detach", &spec.to_string_lossy()]);
+        wait::until(expected, || {
+            let log = cluster.rctl(&["logs", &format!("{name}/s")]);
+            if log.stdout.contains(expected) || log.stderr.contains(expected) { Ok(()) } else { Err(log) }
+        });
+    };
+    cluster.apply(&stack("large", &fork(40), ""));
+    let large = cluster.tasks()[0]["id"].as_str().unwrap().to_owned();
+    until_logged("limited", 10, "the container reached its limit of 10 processes");
+    fs::write(parent_cgroup_file(&cluster, "pids", ["pids.max"; 2]), "55").expect("root may set limits");
+    until_logged("starved", 50, &format!("the container with the most has 42: see `rctl why {large}`"));
+    assert!(cluster.ok(&["why", &large]).contains("s.1"));
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_contexts_of_finished_builds_do_not_fill_the_disk() {
+    let cluster = Cluster::start_on_a_small_disk("agent", "64m");
+    let context = tempfile::tempdir().unwrap();
+    fs::write(
+        context.path().join("Dockerfile"),
+        "FROM roster-hello\nRUN --mount=target=/context test -s /context/large\n",
+    )
+    .unwrap();
+    for number in 1..=14 {
+        fs::write(context.path().join("large"), vec![number; 6 << 20]).unwrap();
+        cluster.ok(&["build", "--tag=app", &context.path().to_string_lossy()]);
+    }
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn both_daemons_restart_on_a_disk_without_free_inodes() {
+    let (mut cluster, directory) = daemons_on_one_disk("200m,nr_inodes=3000");
+    cluster.apply(&stack("writer", "seq 4000 | xargs touch 2> /dev/null; exec sleep 1000", ""));
+    wait::until("the last inode to be used", || {
+        match roster_util::disk_space::available_to_root(&directory).unwrap().inodes {
+            Some(0) => Ok(()),
+            free => Err(free),
+        }
+    });
+    cluster.stop_agent();
+    cluster.kill_controller();
+    cluster.start_controller();
+    cluster.start_agent();
+    cluster.ok(&["rm", "writer"]);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_container_that_keeps_writing_cannot_take_the_space_for_checkpoints() {
+    let (mut cluster, directory) = daemons_on_one_disk("600m");
+    fs::write(cluster.path("content"), vec![b'x'; 400_000]).unwrap();
+    // The first config also creates the file of the encryption key.
+    cluster.ok(&["config", "create", "first", &cluster.path("content").to_string_lossy()]);
+    cluster.apply(&stack(
+        "writer",
+        "sleep 2; for i in $$(seq 30000); do cat /dev/zero >> /filler; sleep 0.01; done 2> /dev/null",
+        "",
+    ));
+    wait::until("a full disk", || {
+        roster_util::disk_space::is_full(&directory).unwrap().then_some(()).ok_or("it has space")
+    });
+    let db_size = || fs::metadata(directory.join("log/db")).unwrap().len();
+    let before = db_size();
+    // More than the journal holds, of which a part stays in the state.
+    for number in 0..70 {
+        let name = format!("config{number}");
+        cluster.ok(&["config", "create", &name, &cluster.path("content").to_string_lossy()]);
+        if number % 7 != 0 {
+            cluster.ok(&["config", "rm", &name]);
+        }
+    }
+    assert!(db_size() > before && !cluster.keep_controller(), "{}", cluster.log("roster-controller"));
+    cluster.ok(&["rm", "writer"]);
     cluster.down();
 }
