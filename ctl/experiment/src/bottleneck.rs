@@ -232,7 +232,7 @@ fn of_series(grid: &Grid, series: &Series) -> Vec<String> {
         let with = (!series.name.is_empty()).then(|| format!("with {}", series.name));
         let lead: Vec<String> = with.into_iter().chain(range).collect();
         let is_custom = group[0].0.runs.iter().any(|run| run.kind == Kind::Own);
-        let period = if is_custom { "under load" } else { "at the highest load" };
+        let period = if is_custom { "during the run" } else { "at the highest load" };
         let lead = if lead.is_empty() { period.to_owned() } else { lead.join(", ") };
         format!("{}, {}.", capitalized(&lead), describe(group))
     };

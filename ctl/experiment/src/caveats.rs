@@ -12,7 +12,7 @@ use crate::{
     run_stats::RunStats,
 };
 
-/// The report's table of remarks has the others.
+/// More would push the result off the report's first screen.
 const MAX_DISTURBANCES: usize = 5;
 
 pub(crate) fn all(experiment: &Experiment, runs: &[RunStats]) -> impl Iterator<Item = String> {
@@ -31,8 +31,17 @@ pub(crate) fn disturbances(runs: &[RunStats]) -> Vec<String> {
     }
     let mut counts = Vec::from_iter(counts);
     counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-    let all = counted(valid().count() as u64, "valid run");
-    counts.iter().take(MAX_DISTURBANCES).map(|(text, count)| format!("In {count} of {all}, {text}.")).collect()
+    let mut sentences = Vec::new();
+    for (text, count) in counts.iter().take(MAX_DISTURBANCES) {
+        sentences.push(match valid().count() {
+            1 => format!("In the only valid run, {text}."),
+            all => format!("In {count} of {all} valid runs, {text}."),
+        });
+    }
+    if counts.len() > MAX_DISTURBANCES {
+        sentences.push(format!("The end of the report lists {} more.", counts.len() - MAX_DISTURBANCES));
+    }
+    sentences
 }
 
 pub(crate) fn excluded(runs: &[RunStats]) -> Option<String> {

@@ -230,7 +230,7 @@ impl CellRuns<'_> {
     /// A run that met the limit at no rate has a capacity of 0.
     pub(crate) fn value(&self, run: &RunStats) -> Option<f64> {
         if self.kind.is_given_load() {
-            return run.deciding_step()?.throughput;
+            return run.deciding_step()?.peak_throughput();
         }
         self.metric.as_ref().map_or(run.capacity.or(Some(0.0)), |name| run.metrics.get(name).copied())
     }

@@ -6,7 +6,7 @@ use crate::{
     Experiment, Kind, Stage,
     grid::{CellRuns, Grid},
     limits,
-    number::{count, counted, rate},
+    number::{count, counted, rate, time},
     run_stats::{Requests, StepStats},
     statistics::median,
 };
@@ -21,16 +21,6 @@ pub(crate) struct Reaction {
     pub(crate) delay: Option<usize>,
     /// By how many replicas it grew beyond what it had at the end of the stage.
     pub(crate) overshoot: u32,
-}
-
-/// The seconds of each stage.
-pub(crate) fn spans(step: &StepStats) -> Vec<Range<usize>> {
-    let second = |at: f64| (at.round() as usize).min(step.seconds.len());
-    let spans = step.stages.iter().scan(0.0, |start, stage| {
-        let from = std::mem::replace(start, *start + stage.seconds);
-        Some(second(from)..second(*start))
-    });
-    spans.collect()
 }
 
 /// The ready replicas of the services whose ready or wanted replicas changed.
@@ -51,7 +41,7 @@ fn rises(stages: &[Stage], index: usize) -> Option<bool> {
 
 /// `None` if the replicas were not counted during the stage.
 pub(crate) fn of(step: &StepStats, replicas: &[Option<u32>], index: usize) -> Option<Reaction> {
-    let spans = spans(step);
+    let spans = step.stage_spans();
     let within = |seconds: Range<usize>| seconds.filter_map(|second| Some((second, (*replicas.get(second)?)?)));
     let counts = || within(spans[index].clone()).map(|(_, count)| count);
     let (first, last) = (counts().next()?, counts().next_back()?);
@@ -89,6 +79,9 @@ fn of_cell(experiment: &Experiment, place: &CellRuns, with: &str) -> Option<Stri
     };
     let change = replica_change(&steps).unwrap_or_else(|| "no service was scaled".to_owned());
     let mut text = format!("At up to {load}{with}, {change}. ");
+    if let Some(micros) = Requests::mean_latency(steps.iter().flat_map(|step| step.peak_seconds())) {
+        text.push_str(&format!("In the highest stage, the mean latency was {}. ", time(micros)));
+    }
     let total = |value: fn(&Requests) -> u64| count(steps.iter().map(|step| value(&step.requests)).sum());
     let runs = if steps.len() > 1 { format!(" in {} runs", steps.len()) } else { String::new() };
     text.push_str(&format!(

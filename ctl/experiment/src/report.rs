@@ -43,14 +43,10 @@ pub(crate) fn report(experiment: &Experiment, runs: &[RunStats], notes: &[String
     }
     let quick = experiment.quick.then(|| "This was a quick run: for a reliable result, omit --quick.".to_owned());
     let excluded = caveats::excluded(runs).map(|text| text + " The reasons are at the end.");
-    let warnings: Vec<String> = quick
-        .into_iter()
-        .chain(missing(experiment, runs))
-        .chain(excluded)
-        .chain(caveats::all(experiment, runs))
-        .collect();
-    if !warnings.is_empty() {
-        page.special("note", &warnings.join(" "));
+    let warnings =
+        quick.into_iter().chain(missing(experiment, runs)).chain(excluded).chain(caveats::all(experiment, runs));
+    for warning in warnings {
+        page.special("note", &warning);
     }
     let mut shown = runs.to_vec();
     redaction::hide_credentials(experiment, &mut shown);
@@ -97,7 +93,8 @@ fn doubts(page: &mut Page, grid: &Grid, notes: &[String]) {
     for note in notes {
         page.text(note);
     }
-    let (doubtful, remarkable) = (message_rows(grid, |run| &run.doubts), message_rows(grid, |run| &run.remarks));
+    let doubtful = message_rows(grid, |run| &run.doubts);
+    let remarkable = message_rows(grid, |run| if run.doubts.is_empty() { &run.remarks } else { &[] });
     if notes.is_empty() && doubtful.is_empty() && remarkable.is_empty() {
         page.text("No run was excluded, and none has a remark.");
     }

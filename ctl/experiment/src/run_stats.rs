@@ -1,7 +1,10 @@
 //! Per-run statistics for the tables and reports. They omit the histograms, so even the longest experiment takes only a
 //! few megabytes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use hdrhistogram::Histogram;
 use jiff::Timestamp;
@@ -181,6 +184,35 @@ fn busy_nodes(run: &Run) -> Option<String> {
 }
 
 impl StepStats {
+    /// The seconds of each stage.
+    pub(crate) fn stage_spans(&self) -> Vec<Range<usize>> {
+        let second = |at: f64| (at.round() as usize).min(self.seconds.len());
+        let spans = self.stages.iter().scan(0.0, |start, stage| {
+            let from = std::mem::replace(start, *start + stage.seconds);
+            Some(second(from)..second(*start))
+        });
+        spans.collect()
+    }
+
+    /// The seconds of the stage with the highest mean load, or all seconds if there are no stages.
+    pub(crate) fn peak_seconds(&self) -> &[Requests] {
+        let stages = self.stages.iter().zip(self.stage_spans()).filter(|(_, span)| !span.is_empty());
+        match stages.max_by(|(a, _), (b, _)| (a.from + a.to).total_cmp(&(b.from + b.to))) {
+            Some((_, span)) => &self.seconds[span],
+            None => &self.seconds,
+        }
+    }
+
+    /// The throughput during [`Self::peak_seconds`]. A mean over all stages would mostly reflect the offered load.
+    pub(crate) fn peak_throughput(&self) -> Option<f64> {
+        if self.stages.is_empty() {
+            return self.throughput;
+        }
+        let seconds = self.peak_seconds();
+        let completed: u64 = seconds.iter().map(|second| second.completed).sum::<Option<u64>>()?;
+        Some(completed as f64 / seconds.len().max(1) as f64)
+    }
+
     /// The ready and the wanted replicas of a service, in the seconds in which they were counted.
     pub(crate) fn counts(&self, service: &str) -> [Vec<u32>; 2] {
         [&self.replicas, &self.wanted]
@@ -256,6 +288,18 @@ impl Requests {
             completed: None,
             failing: None,
         }
+    }
+
+    /// The mean latency of several periods together, in microseconds.
+    pub(crate) fn mean_latency<'a>(periods: impl IntoIterator<Item = &'a Self>) -> Option<f64> {
+        let (mut micros, mut requests) = (0.0, 0.0);
+        for period in periods {
+            let Some(mean) = period.mean else { continue };
+            let timed = (period.sent.saturating_sub(period.failed()) + period.errors.get(TIMEOUT).unwrap_or(&0)) as f64;
+            micros += mean * timed;
+            requests += timed;
+        }
+        (requests > 0.0).then(|| micros / requests)
     }
 
     pub(crate) fn failed(&self) -> u64 {

@@ -87,8 +87,9 @@ pub(crate) fn sentences(experiment: &Experiment, runs: &[RunStats]) -> Vec<Strin
 fn is_bound_by_rate(place: &CellRuns) -> bool {
     let level = Level::deciding(place);
     let keeps_up = level.steps.iter().all(|step| {
-        step.throughput
-            .is_some_and(|completed| completed * step.seconds.len() as f64 >= MIN_COMPLETED * step.requests.sent as f64)
+        let seconds = step.peak_seconds();
+        let sent: u64 = seconds.iter().map(|second| second.sent).sum();
+        step.peak_throughput().is_some_and(|completed| completed * seconds.len() as f64 >= MIN_COMPLETED * sent as f64)
     });
     place.kind.is_given_load() && !level.is_closed_loop() && keeps_up
 }

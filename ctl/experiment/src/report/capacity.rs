@@ -202,7 +202,7 @@ pub(super) fn across(experiment: &Experiment, grid: &Grid) -> Axis {
 fn explanation(grid: &Grid, fits: &[Option<Fit>], has_ideal: bool) -> String {
     let (run, steps) = match grid.places().next().map(|(_, place)| place.kind) {
         Some(Kind::Rates | Kind::Users) => ("one run at its highest load", ""),
-        Some(Kind::Stages) => ("one run's mean over its stages", ""),
+        Some(Kind::Stages) => ("one run in its highest stage", ""),
         Some(Kind::Own) => ("one run", ""),
         _ => (
             "the highest throughput that a run sustained within the limit",

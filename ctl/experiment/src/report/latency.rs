@@ -54,6 +54,8 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
     {
         page.heading(2, &format!("Latency by {}", axis.title()));
         page.figure(&Figure::by_axis(experiment, grid, axis).plots(), &caption);
+    } else if table.rows.len() == 1 {
+        page.heading(2, "Throughput and latency").text(if is_closed_loop { CLOSED_LOOP } else { OPEN_LOOP });
     } else {
         page.heading(2, if is_closed_loop { "Throughput and latency by users" } else { "Latency by rate" });
         // Without an axis, each series has one cell, so all fit into one figure.
@@ -232,7 +234,7 @@ pub(super) fn table(experiment: &Experiment, grid: &Grid, with_intervals: bool) 
     );
     columns.extend(percentiles.iter().map(|(_, percentile)| number(format!("p{percentile}"))));
     let services = changing_services(experiment, &levels);
-    columns.extend(services.iter().map(|service| number(format!("Ready {service}"))).chain([words("Note")]));
+    columns.extend(services.iter().map(|service| number(format!("Replicas of {service}"))).chain([words("Note")]));
     let row = |(name, level): &(String, Level)| {
         let shown = |median: Median| Median { interval: median.interval.filter(|_| with_intervals), ..median };
         let throughput = level.throughput().map(shown).map(|median| significant(median.value) + &between(&median));

@@ -9,7 +9,6 @@ use crate::{
     grid::Grid,
     number::{count, rate, time},
     reaction,
-    record::TIMEOUT,
     run_stats::{Requests, RunStats},
 };
 
@@ -30,31 +29,22 @@ pub(super) fn summary(page: &mut Page, run: &RunStats) {
         let mut row = vec![
             format!("{} to {}", seconds.start, seconds.end),
             range(rate(*from), rate(*to)),
-            mean_latency(&step.seconds[seconds]),
+            Requests::mean_latency(&step.seconds[seconds.clone()]).map_or_else(|| "–".to_owned(), time),
             count(failed),
         ];
+        let delay_text =
+            |delay: usize| format!("{delay} s{}", if delay < seconds.len() { "" } else { " (later stage)" });
         for (service, _) in reaction::scaled(step) {
             let found = reaction::of(step, reaction::wanted(step, service), index);
             let cells = [
                 found.as_ref().map(|it| range(it.first.to_string(), it.last.to_string())),
-                found.as_ref().and_then(|it| it.delay).map(|seconds| format!("{seconds} s")),
+                found.as_ref().and_then(|it| it.delay).map(delay_text),
                 found.map(|it| it.overshoot.to_string()),
             ];
             row.extend(cells.map(|cell| cell.unwrap_or_else(|| "–".to_owned())));
         }
         row
     };
-    let rows = step.stages.iter().zip(reaction::spans(step)).enumerate().map(row).collect();
+    let rows = step.stages.iter().zip(step.stage_spans()).enumerate().map(row).collect();
     page.table(&Table { caption: format!("Stages of run {}", run.number), columns, rows });
-}
-
-fn mean_latency(seconds: &[Requests]) -> String {
-    let (mut micros, mut requests) = (0.0, 0.0);
-    for second in seconds {
-        let Some(mean) = second.mean else { continue };
-        let timed = (second.sent.saturating_sub(second.failed()) + second.errors.get(TIMEOUT).unwrap_or(&0)) as f64;
-        micros += mean * timed;
-        requests += timed;
-    }
-    if requests > 0.0 { time(micros / requests) } else { "–".to_owned() }
 }

@@ -13,7 +13,7 @@ use crate::{
     bottleneck, caveats,
     grid::{CellRuns, Grid},
     outage,
-    run_stats::figures,
+    run_stats::{RunStats, figures},
     speedup::run_times,
 };
 
@@ -38,11 +38,13 @@ pub fn summary(experiment: &Experiment, runs: &[Run]) -> String {
     }
     out.push_str(&text(&tables::metric_limits(experiment, &runs)));
     out.push_str(&text(&tables::metrics_with_faults(experiment, &runs)));
-    if runs.iter().any(|run| run.kind == Kind::Faults && !run.faults.is_empty()) {
+    let has_fault_results =
+        |run: &RunStats| run.kind == Kind::Faults && !run.faults.is_empty() && run.doubts.is_empty();
+    if runs.iter().any(has_fault_results) {
         out.push('\n');
     }
     for (series, place) in grid.places() {
-        for outage in place.runs.iter().filter(|run| run.kind == Kind::Faults).flat_map(|run| outage::of(run)) {
+        for outage in place.runs.iter().filter(|run| has_fault_results(run)).flat_map(|run| outage::of(run)) {
             out.push_str(&format!(
                 "{}{}: {}\n",
                 faults::name(&outage),

@@ -85,7 +85,7 @@ fn the_load_service_can_be_the_bottleneck() {
     usage.replicas[0].is_load = true;
     let run = Run { kind: Kind::Own, steps: vec![Step { usage, ..Step::default() }], ..run(&[]) };
     let page = page(&experiment(&[]), &[run]);
-    assert!(page.contains("Under load, the load service bench uses 99 % of its CPU limit."), "{page}");
+    assert!(page.contains("During the run, the load service bench uses 99 % of its CPU limit."), "{page}");
     assert!(page.contains("Not measured: "), "{page}");
 }
 
@@ -112,7 +112,7 @@ fn busy_hosts_are_a_remark_at_the_top() {
     let page = page(&experiment(&[]), &[run]);
     let top = page.split("<h2>").next().unwrap();
     assert!(
-        top.contains("class=\"note\"") && top.contains("In 1 of 1 valid run, the CPUs of vm1 were busy, mostly with"),
+        top.contains("class=\"note\"") && top.contains("In the only valid run, the CPUs of vm1 were busy, mostly with"),
         "{top}"
     );
     assert!(!page.contains("none has a remark"));

@@ -106,6 +106,7 @@ fn stages_show_the_time_to_react_and_the_overshoot() {
     let experiment = experiment(&[]);
     let runs = [Sample::new(1).stages(1, &[])];
     has(&summary(&experiment, &runs), "web went from 1 to at most 5 replicas, beginning 4 s after the load rose.");
+    has(&summary(&experiment, &runs), "In the highest stage, the mean latency was ");
     let page = page(&experiment, &runs);
     has(&page, "<td>1 to 4</td><td class=\"number\">4 s</td><td class=\"number\">1</td>");
     has(&page, "<td>4 to 1</td><td class=\"number\">7 s</td><td class=\"number\">0</td>");
@@ -189,6 +190,10 @@ fn every_given_load_opens_with_the_scaling_curve() {
                 sample.rates(1, &[count], throughput, &[70.0])
             };
             (run.steps[0].throughput, run.steps[0].users) = (Some(throughput), (kind == Kind::Users).then_some(16));
+            if kind == Kind::Stages {
+                run.steps[0].completions = [vec![10; 10], vec![throughput as u64; 20], vec![10; 10]].concat();
+                run.steps[0].throughput = Some(5.0 + throughput / 2.0);
+            }
             Run { kind, ..run }
         });
         let page = page(&experiment, &runs);
@@ -219,4 +224,16 @@ fn the_headline_has_the_real_maximum_and_the_time_of_the_decision() {
         "at most 9 replicas, beginning 2 s after the load rose; more were ready after 4 s, but no more than 5",
     );
     has(&page(&experiment(&[]), &runs), ">web wanted<");
+}
+
+#[test]
+fn an_excluded_run_contributes_no_outage_and_no_remark() {
+    let (experiment, mut run) = (experiment(&[]), Sample::new(1).faults(1, &[], 1000.0));
+    run.remarks.push("the generator was late".to_owned());
+    for is_valid in [true, false] {
+        run.doubts.extend((!is_valid).then(|| "disturbed from outside".to_owned()));
+        let runs = std::slice::from_ref(&run);
+        assert_eq!(summary(&experiment, runs).contains("cut vm1"), is_valid);
+        assert_eq!(page(&experiment, runs).contains("These runs are included"), is_valid);
+    }
 }
