@@ -72,7 +72,26 @@ fn a_foreign_fault_or_a_failed_node_excludes_a_run() {
     assert_eq!(running.wait(), Some(0));
     let runs = experiment.results.table("runs.csv");
     assert!(runs.len() == 2 && runs[0]["doubts"].contains("node h2") && runs[1]["valid"] == "true", "{runs:?}");
-    assert!(experiment.results.text("report.html").contains("In 1 of 1 valid run, node h2 was no longer available."));
+    assert!(experiment.results.text("report.html").contains("In the only valid run, node h2 was no longer available."));
     cluster.start("h2");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_experiments_own_faults_and_links_exclude_no_run() {
+    let cluster = TestCluster::up(3, 1);
+    cluster.ok(&["node", "label", "h3", "role=load"]);
+    cluster.spec("services: {web: {image: roster-hello, init: true, deploy: {replicas: 2}}}");
+    let experiment = Experiment::new(&cluster, "results");
+    experiment.run(
+        "spec: spec.yaml\nload: {image: roster-hello, command: [sleep, '10'], from: role=load}\n\
+         links: [{between: [h1, h3], rate: 100mbit}]\n\
+         faults: [{at: 0s, for: 1s, freeze: web.1}, {at: 2s, for: 1s, drain: h2}, {at: 4s, for: 2s, cut: h2}]",
+        0,
+        &[],
+    );
+    let runs = experiment.results.table("runs.csv");
+    assert!(runs.len() == 2 && runs.iter().all(|run| run["valid"] == "true"), "{runs:?}");
     cluster.down();
 }

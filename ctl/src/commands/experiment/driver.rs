@@ -9,6 +9,7 @@ use roster_experiment::{Event, Experiment, InjectedFault, Kind, METHOD, Pace, Pl
 use roster_experiment_file::{Http, Load, OwnLoad, PlannedFault, Shape};
 use roster_model::{
     collect::CollectBTree,
+    fault::Fault,
     id::Version,
     report::{self, ServiceView},
     spec::StackSpec,
@@ -115,12 +116,12 @@ impl Driver<'_> {
                 }
             }
         };
-        links::hold(options, &self.client, &definition.links, &self.undo, load).await?;
+        let own_faults = links::hold(options, &self.client, &definition.links, &self.undo, load).await?;
         if let Err(error) = self.injector(name).add_incidents(&mut run.faults).await {
             run.remarks.push(format!("the phases of the recoveries are not known: {error}"));
         }
 
-        self.add_history(&mut run, combination, &start, load_version).await?;
+        self.add_history(&mut run, combination, &start, load_version, &own_faults).await?;
         run.disturbances.iter().for_each(|remark| progress.warn(remark));
         others.extend(lock::other_experiments(options, &stack.name).await?);
         run.disturbances.extend(others.iter().map(|other| format!("{other} ran at the same time")));
@@ -134,6 +135,7 @@ impl Driver<'_> {
         combination: &Combination,
         start: &Observation,
         load_version: Option<Version>,
+        own_faults: &[Fault],
     ) -> Result<(), Error> {
         let end = Observation::read(self.connect_options, &combination.loaded.stack.name).await?;
         let events = start.later_events(&self.client).await?;
@@ -150,7 +152,7 @@ impl Driver<'_> {
             events: &events.unwrap_or_default(),
             load_version,
             planned: if run.faults.is_empty() { &[] } else { &combination.definition.faults },
-            own_faults: &self.undo.begun().await,
+            own_faults,
         };
         let causes = history.outside_causes();
         run.has_outside_cause = !causes.is_empty();

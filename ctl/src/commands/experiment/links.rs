@@ -32,15 +32,15 @@ pub(super) fn slowness(shaping: &Shaping) -> Option<Slowness> {
     Some(Slowness { delay, loss, rate: shaping.rate }).filter(|slowness| *slowness != Slowness::default())
 }
 
-/// Runs `work` with the links in effect, and fails if one was not. Afterwards, ends everything in `undo`.
-pub(super) async fn hold<T>(
+/// Runs `work` with the links in effect, and fails if one was not. Afterwards, ends and returns the faults in `undo`.
+pub(super) async fn hold(
     options: &ConnectOptions,
     client: &Client,
     links: &[Link],
     undo: &Undo,
-    work: impl Future<Output = Result<T, Error>>,
-) -> Result<T, Error> {
-    let result: Result<T, Error> = async {
+    work: impl Future<Output = Result<(), Error>>,
+) -> Result<Vec<Fault>, Error> {
+    let result: Result<(), Error> = async {
         let (faults, mut held) = (roster_client::faults(options).await?, Vec::new());
         for link in links {
             let Some(slowness) = slowness(&link.shaping) else { continue };
@@ -48,17 +48,17 @@ pub(super) async fn hold<T>(
             held.push(undo.begin(options, fault::network_fault(side, Some(other), Some(slowness))?, LEASE).await?);
         }
         let renewals = try_join_all(held.iter().map(|link| keep_renewing(&faults, link)));
-        let value = tokio::select! {
-            value = work => value?,
+        tokio::select! {
+            result = work => result?,
             Err(error) = renewals => return Err(error),
-        };
+        }
         // Nodes never renew an expired link, so this proves that there was no gap.
         try_join_all(held.iter().map(|link| renew(faults.clone(), link))).await?;
-        Ok(value)
+        Ok(())
     }
     .await;
     let ended = undo.end_all(client, options).await;
-    result.and_then(|value| ended.map(|()| value))
+    result.and(ended)
 }
 
 async fn keep_renewing(faults: &Faults, link: &Fault) -> Result<Infallible, Error> {

@@ -84,20 +84,16 @@ impl Undo {
         Ok(())
     }
 
-    /// The faults and links that the run has begun.
-    pub(super) async fn begun(&self) -> Vec<Fault> {
-        let requests = self.faults.borrow().clone();
-        join_all(requests).await.into_iter().flatten().collect()
-    }
-
-    /// Ends whatever is still active. Tries everything, and returns the first error.
-    pub(super) async fn end_all(&self, client: &Client, options: &ConnectOptions) -> Result<(), Error> {
+    /// Ends whatever is still active, also after an error. Returns all faults that were begun, or the first error.
+    pub(super) async fn end_all(&self, client: &Client, options: &ConnectOptions) -> Result<Vec<Fault>, Error> {
         let nodes = self.drained.borrow().clone();
         let activated = join_all(nodes.iter().map(|node| self.activate(client, node))).await;
-        let faults = self.begun().await;
+        let requests = self.faults.borrow().clone();
+        let faults: Vec<Fault> = join_all(requests).await.into_iter().flatten().collect();
         let ended = join_all(faults.iter().map(|fault| end(options, fault))).await;
         self.faults.borrow_mut().clear();
-        activated.into_iter().chain(ended).collect()
+        activated.into_iter().chain(ended).collect::<Result<(), Error>>()?;
+        Ok(faults)
     }
 }
 
