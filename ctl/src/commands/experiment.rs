@@ -31,7 +31,7 @@ use std::{
     fs,
     ops::Range,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use roster_client::ConnectOptions;
@@ -40,10 +40,11 @@ use roster_experiment::{
     Cell, Experiment, Input, Kind, METHOD, Pace, Planned, ResultsDir, ResultsDirError, Run, SECONDS, method_note,
 };
 use roster_experiment_file::{Definition, ExperimentFile, Http, Load, Shape};
-use roster_model::{id::StackName, units::HumanDuration};
+use roster_model::id::StackName;
 
 use self::{
-    cells::Cells, driver::Driver, isolation::Deployed, lock::Lock, nodes::Nodes, progress::Progress, undo::Undo,
+    cells::Cells, driver::Driver, duration::Remaining, isolation::Deployed, lock::Lock, nodes::Nodes,
+    progress::Progress, undo::Undo,
 };
 use super::{distribution::warn_of, interrupt::Interrupt, project, warn};
 use crate::{
@@ -230,8 +231,8 @@ async fn measure(args: &RunExperiment, connect_options: &ConnectOptions) -> Resu
         };
         let mut interrupt = Interrupt::listen()?;
         let lock = Lock::take(connect_options, &plan.stack, &plan.directory, experiment.seed).await?;
-        let mut progress = Progress::new(left.iter().map(|run| plan.estimate(run).end).sum());
-        let ended = interrupt.or(run_all(&plan, &driver, &planned, &mut directory, &mut runs, &mut progress)).await;
+        let progress = Progress::new();
+        let ended = interrupt.or(run_all(&plan, &driver, &planned, &mut directory, &mut runs, &progress)).await;
         clean_up(&driver, &plan.stack, lock, &progress).await;
         if ended.transpose()?.is_none() {
             let done = planned.iter().filter(|planned| planned.is_done(&runs)).count();
@@ -252,32 +253,40 @@ async fn run_all(
     planned: &[Planned],
     directory: &mut ResultsDir,
     runs: &mut Vec<Run>,
-    progress: &mut Progress,
+    progress: &Progress,
 ) -> Result<(), Error> {
     // An rctl that was killed may have left its stack.
     driver.clear(plan.stack.as_str()).await?;
     let left: Vec<&Planned> = planned.iter().filter(|planned| !planned.is_done(runs)).collect();
+    let mut remaining = Remaining::default();
+    for next in &left {
+        remaining.add(next.kind, plan.estimate(next).end);
+    }
 
-    // Not `runs.len()`, which includes the excluded runs that are repeated.
-    for (number, next) in (planned.len() - left.len() + 1..).zip(left) {
+    for (index, next) in left.iter().enumerate() {
         for attempt in 1..=MAX_ATTEMPTS {
+            let begun = Instant::now();
             let run = driver.run(next, runs, plan.cells.get(&next.cell), progress).await?;
             directory.add(&run).map_err(refused)?;
             directory.publish().map_err(refused)?;
+            let is_repeated = run.has_outside_cause && attempt < MAX_ATTEMPTS;
+            // The numbers are those of the report, so they include excluded runs.
+            let later_runs = left.len() - index - 1 + usize::from(is_repeated);
             let what = format!(
-                "run {number} of {}  {}  {}",
-                planned.len(),
+                "run {} of {}  {}  {}",
+                run.number,
+                run.number as usize + later_runs,
                 plan.cells.name(&run.cell),
                 result(driver.experiment, &run)
             );
-            let is_repeated = run.has_outside_cause && attempt < MAX_ATTEMPTS;
             runs.push(run);
             progress.now("removing the stack");
             let cleared = driver.clear(plan.stack.as_str()).await;
             if is_repeated {
-                progress.extend(plan.estimate(next).end);
+                remaining.add(next.kind, plan.estimate(next).end);
             }
-            progress.done(&what, &runs[runs.len() - 1], plan.estimate(next).end);
+            remaining.complete(next.kind, plan.estimate(next).end, begun.elapsed());
+            progress.done(&what, &runs[runs.len() - 1], remaining.time());
             cleared?;
             if !is_repeated {
                 break;
@@ -325,9 +334,8 @@ fn check_isolation(cells: &Cells, deployed: &Deployed) -> Result<(), Error> {
 
 fn announced(plan: &Plan, left: &[&Planned], all: usize, nodes: &Nodes) -> String {
     let estimates = || left.iter().map(|run| plan.estimate(run));
-    let [shortest, longest] = [estimates().map(|range| range.start).sum(), estimates().map(|range| range.end).sum()]
-        .map(duration::rounded)
-        .map(HumanDuration);
+    let [shortest, longest] =
+        [estimates().map(|range| range.start).sum(), estimates().map(|range| range.end).sum()].map(duration::rounded);
     let time = if plan.kind() == Kind::Own { String::new() } else { format!(", about {shortest} to {longest}") };
     let from = match nodes.are_apart {
         true => format!("load from {}", nodes.generators.join(", ")),

@@ -71,7 +71,7 @@ impl Driver<'_> {
         let (stack, name, options) = (&loaded.stack, loaded.stack.name.as_str(), self.connect_options);
         let mut others = lock::other_experiments(options, &stack.name).await?;
         for other in &others {
-            progress.warn(&format!("{other} is running too, which can distort the results of both"));
+            progress.warn_once(format!("{other} is running too, which can distort the results of both"));
         }
         let lost_nodes = self.nodes.lost(&self.client).await?;
         progress.now("starting the stack");

@@ -4,6 +4,7 @@ use std::{ops::Range, time::Duration};
 
 use roster_experiment::{Kind, Pace, Search, Stage};
 use roster_experiment_file::{Definition, Load, PlannedFault, Shape};
+use roster_model::units::HumanDuration;
 
 /// Deploying a stack and removing it again, which depends on how quickly its programs start and stop.
 const STACK_OVERHEAD: Range<Duration> = Duration::from_secs(2)..Duration::from_secs(20);
@@ -32,8 +33,70 @@ pub(super) fn fault_step(faults: &[PlannedFault], pace: Pace) -> Duration {
     last.max(pace.faulted) + pace.recovery
 }
 
-/// Rounds to whole minutes, except in the first two.
-pub(super) fn rounded(duration: Duration) -> Duration {
+/// Rounds to whole minutes, except in the first two: `1m25s`, `29m`.
+pub(super) fn rounded(duration: Duration) -> String {
     let seconds = duration.as_secs();
-    Duration::from_secs(if seconds > 120 { (seconds + 30) / 60 * 60 } else { seconds })
+    let rounded = Duration::from_secs(if seconds > 120 { (seconds + 30) / 60 * 60 } else { seconds });
+    HumanDuration(rounded).to_string().replace("m0s", "m")
+}
+
+/// The time that an experiment still needs: its estimates, scaled by how long the completed runs really took.
+///
+/// Fault runs are scaled separately, because their length is known, whereas a search may take a tenth of its estimate.
+#[derive(Default)]
+pub(super) struct Remaining {
+    fault_runs: Totals,
+    other_runs: Totals,
+}
+
+#[derive(Default)]
+struct Totals {
+    pending_estimate: Duration,
+    completed_estimate: Duration,
+    elapsed: Duration,
+}
+
+impl Remaining {
+    pub(super) fn add(&mut self, kind: Kind, estimate: Duration) {
+        self.totals(kind).pending_estimate += estimate;
+    }
+
+    pub(super) fn complete(&mut self, kind: Kind, estimate: Duration, elapsed: Duration) {
+        let totals = self.totals(kind);
+        totals.pending_estimate = totals.pending_estimate.saturating_sub(estimate);
+        totals.completed_estimate += estimate;
+        totals.elapsed += elapsed;
+    }
+
+    pub(super) fn time(&self) -> Duration {
+        self.fault_runs.remaining() + self.other_runs.remaining()
+    }
+
+    fn totals(&mut self, kind: Kind) -> &mut Totals {
+        if kind == Kind::Faults { &mut self.fault_runs } else { &mut self.other_runs }
+    }
+}
+
+impl Totals {
+    fn remaining(&self) -> Duration {
+        if self.completed_estimate.is_zero() {
+            return self.pending_estimate;
+        }
+        self.pending_estimate.mul_f64(self.elapsed.div_duration_f64(self.completed_estimate))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_search_does_not_shorten_the_estimate_of_a_fault_run() {
+        let (minutes, mut remaining) = (|count: u64| Duration::from_secs(60 * count), Remaining::default());
+        for (kind, estimate) in [(Kind::Capacity, 16), (Kind::Capacity, 16), (Kind::Faults, 3)] {
+            remaining.add(kind, minutes(estimate));
+        }
+        remaining.complete(Kind::Capacity, minutes(16), minutes(2));
+        assert_eq!(rounded(remaining.time()), "5m");
+    }
 }

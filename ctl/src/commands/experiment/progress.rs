@@ -1,12 +1,13 @@
 //! Progress output of an experiment: a line for each run and, on a terminal, the current activity.
 
 use std::{
+    cell::RefCell,
+    collections::BTreeSet,
     io::{self, IsTerminal, Write},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use roster_experiment::Run;
-use roster_model::units::HumanDuration;
 
 use super::duration::rounded;
 use crate::render::{
@@ -19,15 +20,12 @@ const LAST_LINES: usize = 10;
 
 pub(super) struct Progress {
     is_terminal: bool,
-    begun: Instant,
-    /// The estimated duration of the completed runs.
-    expected: Duration,
-    left: Duration,
+    warnings: RefCell<BTreeSet<String>>,
 }
 
 impl Progress {
-    pub(super) fn new(left: Duration) -> Self {
-        Self { is_terminal: io::stderr().is_terminal(), begun: Instant::now(), expected: Duration::ZERO, left }
+    pub(super) fn new() -> Self {
+        Self { is_terminal: io::stderr().is_terminal(), warnings: RefCell::default() }
     }
 
     /// Replaces the transient status line.
@@ -52,15 +50,19 @@ impl Progress {
         self.print(&format!("{BUSY}warning:{BUSY:#} {text}"));
     }
 
-    /// Accounts for a run that must be repeated.
-    pub(super) fn extend(&mut self, estimate: Duration) {
-        self.left += estimate;
+    /// For a condition that lasts for many runs.
+    pub(super) fn warn_once(&self, text: String) {
+        if self.warnings.borrow_mut().insert(text.clone()) {
+            self.warn(&text);
+        }
     }
 
-    pub(super) fn done(&mut self, what: &str, run: &Run, took: Duration) {
-        self.expected += took;
-        self.left = self.left.saturating_sub(took);
-        self.print(&format!("{what}{}", self.remaining_text()));
+    pub(super) fn done(&self, what: &str, run: &Run, remaining: Duration) {
+        if remaining.is_zero() {
+            self.print(what);
+        } else {
+            self.print(&format!("{what}  {FAINT}{} left{FAINT:#}", rounded(remaining)));
+        }
         for doubt in &run.doubts {
             self.print(&format!("    {BUSY}excluded:{BUSY:#} {doubt}"));
         }
@@ -69,21 +71,5 @@ impl Progress {
         for line in &lines[lines.len().saturating_sub(LAST_LINES)..] {
             self.print(&format!("    | {}", clean(line)));
         }
-    }
-
-    fn remaining_text(&self) -> String {
-        match self.left() {
-            left if left.is_zero() => String::new(),
-            left => format!("  {FAINT}{} left{FAINT:#}", HumanDuration(left)),
-        }
-    }
-
-    /// The remaining time, scaled by how long the completed runs really took.
-    fn left(&self) -> Duration {
-        let factor = match self.expected.is_zero() {
-            true => 1.0,
-            false => self.begun.elapsed().as_secs_f64() / self.expected.as_secs_f64(),
-        };
-        rounded(self.left.mul_f64(factor))
     }
 }

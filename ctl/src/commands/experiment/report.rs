@@ -40,8 +40,9 @@ pub(super) fn tell(experiment: &Experiment, runs: &[Run], report: &Path) -> Resu
     };
     let disturbed = runs.iter().filter(|run| run.has_outside_cause && !is_repeated(run)).count();
     if disturbed > 0 {
+        let subject = if disturbed == 1 { "1 run was".to_owned() } else { format!("{disturbed} runs were") };
         return Err(Error::Missed(format!(
-            "{disturbed} of the runs were disturbed in every attempt: end the cause, and run the same command again"
+            "{subject} disturbed in every attempt: see the reasons above, and repeat the command once they are resolved"
         )));
     }
     let custom = || runs.iter().filter(|run| run.output.is_some() && !is_repeated(run));
