@@ -2,6 +2,7 @@
 
 use std::{
     fs::{self, File},
+    io::Read,
     process::Stdio,
     time::{Duration, SystemTime},
 };
@@ -122,12 +123,21 @@ fn a_controller_whose_disk_is_full_loses_nothing_and_comes_back_by_itself() {
     let steady = pid(&cluster.until_running(1)[0]);
     let agent = cluster.agent_pid().expect("started");
 
+    // The first config creates the key file, which needs space.
+    cluster.ok(&["config", "create", "first", &cluster.path("spec.yaml").to_string_lossy()]);
     let filler = cluster.fill();
     // Send changes until none is acknowledged any more. Those that were acknowledged must survive.
-    let (mut acknowledged, mut deaths, mut number) = (0, 0, 0);
-    // The journal is preallocated, so this takes over a hundred changes, which is slow on a busy machine.
+    let (mut acknowledged, mut deaths, mut number, mut configs) = (0, 0, 0, Vec::new());
     wait::within(Duration::from_secs(300), "the controller to need more room", || {
         number += 1;
+        // The reserve lasts for as long as the state fits into it, so the state must grow.
+        let mut content = vec![0; 400_000];
+        File::open("/dev/urandom").unwrap().read_exact(&mut content).unwrap();
+        let (name, path) = (format!("config-{number}"), cluster.path("config"));
+        fs::write(&path, content).unwrap();
+        if cluster.rctl(&["--request-timeout=1s", "config", "create", &name, &path.to_string_lossy()]).code == 0 {
+            configs.push(name);
+        }
         let big = format!(
             "name: big\nservices:\n  big: {{image: roster-hello, scale: 0, environment: {{NUMBER: 'number-{number}-', BIG: '{}'}}}}\n",
             "x".repeat(60_000)
@@ -140,12 +150,14 @@ fn a_controller_whose_disk_is_full_loses_nothing_and_comes_back_by_itself() {
         deaths += usize::from(cluster.keep_controller());
         if deaths >= 3 { Ok(()) } else { Err((number, acknowledged, deaths)) }
     });
-    assert!(acknowledged > 0);
+    assert!(acknowledged > 0 && !configs.is_empty());
     assert!(is_alive(steady) && is_alive(agent));
     let log = cluster.log("roster-controller");
     assert!(log.contains("No space left on device") && !log.contains("damaged"), "{log}");
 
-    fs::remove_file(filler).expect("removed");
+    // The configs need more than the filler's space.
+    let disk = filler.parent().expect("the mount point");
+    mount(None::<&str>, disk, None::<&str>, MsFlags::MS_REMOUNT, Some("size=400m")).expect("remounted");
     wait::until("the controller to answer", || {
         cluster.keep_controller();
         let version = cluster.rctl(&["--request-timeout=1s", "version"]);
@@ -159,6 +171,8 @@ fn a_controller_whose_disk_is_full_loses_nothing_and_comes_back_by_itself() {
     let spec = cluster.ok(&["inspect", "big", "-o", "yaml"]);
     let kept = spec.split_once("number-").and_then(|(_, rest)| rest.split('-').next()?.parse::<u32>().ok());
     assert!(kept.is_some_and(|kept| (acknowledged..=number).contains(&kept)), "{kept:?} of {acknowledged}..={number}");
+    let listed = cluster.ok(&["config", "ls"]);
+    assert!(configs.iter().all(|name| listed.split_whitespace().any(|word| word == name)), "{listed}");
     assert!(cluster.log("roster-controller").matches("damaged").count() == 0);
     cluster.apply(&["name: more\nservices:\n".to_owned(), service("late", "exec sleep 1000")].concat());
     let tasks = cluster.until_running(2);
