@@ -20,7 +20,7 @@ const IDLE: &str = ":";
 
 /// The handlers of `web` and of the `db` that it calls, and the bottleneck that the report must name.
 const BOTTLENECKS: [(&str, &str, &str); 3] =
-    [(WORK, IDLE, "web uses"), (IDLE, WORK, "db uses"), (IDLE, LOCK, "nothing is saturated")];
+    [(WORK, IDLE, "web uses"), (IDLE, WORK, "db uses"), (IDLE, LOCK, "nothing that Roster measures is saturated")];
 
 /// A queue's maximum throughput, its servers, whether their times are exponential, and the limit's percentile and seconds.
 type Case = (f64, usize, bool, f64, f64);

@@ -158,12 +158,14 @@ fn a_step_in_the_load_is_followed_by_autoscaling() {
     fs::write(lab.cluster.path("shop.yaml"), shop).expect("ours");
     let stages = "stages: [{rate: 5, for: 3s}, {rate: 100, for: 12s}]";
     let measured = lab.run(&format!("load: {{url: 'http://web:8080/', {stages}}}\nrepetitions: 1\nwarm_up: 500ms\n"));
-    for words in
-        ["web went from 1 to at most 3 replicas, beginning ", " s after the load rose. 0 of 1,215 requests failed."]
-    {
+    for words in [
+        "web went from 1 to at most 3 replicas, beginning ",
+        " s after the load rose. In the highest stage, the mean latency was ",
+        ". 0 of 1,215 requests failed.",
+    ] {
         assert!(measured.code == 0 && measured.stdout.contains(words), "{measured:?}");
     }
-    assert!(lab.result("report.html").contains("Replicas that are up"));
+    assert!(lab.result("report.html").contains("Replicas in each second of run 1"));
     lab.cluster.down();
 }
 
