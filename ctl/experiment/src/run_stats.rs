@@ -292,7 +292,8 @@ impl Requests {
 
     /// The mean latency of several periods together, in microseconds.
     pub(crate) fn mean_latency<'a>(periods: impl IntoIterator<Item = &'a Self>) -> Option<f64> {
-        let (mut micros, mut requests) = (0.0, 0.0);
+        let mut micros = 0.0;
+        let mut requests = 0.0;
         for period in periods {
             let Some(mean) = period.mean else { continue };
             let timed = (period.sent.saturating_sub(period.failed()) + period.errors.get(TIMEOUT).unwrap_or(&0)) as f64;

@@ -133,7 +133,8 @@ fn a_controller_whose_disk_is_full_loses_nothing_and_comes_back_by_itself() {
         // The reserve lasts for as long as the state fits into it, so the state must grow.
         let mut content = vec![0; 400_000];
         File::open("/dev/urandom").unwrap().read_exact(&mut content).unwrap();
-        let (name, path) = (format!("config-{number}"), cluster.path("config"));
+        let name = format!("config-{number}");
+        let path = cluster.path("config");
         fs::write(&path, content).unwrap();
         if cluster.rctl(&["--request-timeout=1s", "config", "create", &name, &path.to_string_lossy()]).code == 0 {
             configs.push(name);

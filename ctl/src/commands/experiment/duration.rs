@@ -92,7 +92,8 @@ mod tests {
 
     #[test]
     fn a_short_search_does_not_shorten_the_estimate_of_a_fault_run() {
-        let (minutes, mut remaining) = (|count: u64| Duration::from_secs(60 * count), Remaining::default());
+        let minutes = |count: u64| Duration::from_secs(60 * count);
+        let mut remaining = Remaining::default();
         for (kind, estimate) in [(Kind::Capacity, 16), (Kind::Capacity, 16), (Kind::Faults, 3)] {
             remaining.add(kind, minutes(estimate));
         }
