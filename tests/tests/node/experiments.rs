@@ -160,7 +160,9 @@ fn a_step_in_the_load_is_followed_by_autoscaling() {
     let measured = lab.run(&format!("load: {{url: 'http://web:8080/', {stages}}}\nrepetitions: 1\nwarm_up: 500ms\n"));
     for words in [
         "web went from 1 to at most 3 replicas, beginning ",
-        " s after the load rose. In the highest stage, the mean latency was ",
+        // Another clause follows this one if the new replicas become ready in a later second.
+        " s after the load rose",
+        ". In the highest stage, the mean latency was ",
         ". 0 of 1,215 requests failed.",
     ] {
         assert!(measured.code == 0 && measured.stdout.contains(words), "{measured:?}");
