@@ -5,12 +5,12 @@
 //! costs time proportional to the change, not to the number of replicas: unchanged parts of the maps share memory and
 //! are skipped.
 
+mod batching;
 mod replacements;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
 };
 
 use imbl::{OrdMap, ordmap::DiffItem};
@@ -27,17 +27,14 @@ use roster_model::{
     task::{Desired, Readiness, Task, TaskState},
 };
 use roster_proto::wire;
-use tokio::sync::watch;
 use tonic::Status;
 
+pub(super) use self::batching::RouteBatching;
 use self::replacements::Interruptions;
 use super::{
     Dispatcher,
     sessions::{Session, send},
 };
-
-/// Changes within this time after an update are batched into the next one.
-const BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// The cluster-wide view from which each node's updates are derived.
 #[derive(Clone, Debug, Default)]
@@ -274,11 +271,7 @@ impl SentView {
 }
 
 /// Sends the node its view of the other nodes, then an update whenever it changes.
-pub(super) async fn tell(
-    dispatcher: &Dispatcher,
-    session: &Session,
-    told_of: &watch::Sender<Version>,
-) -> Result<(), Status> {
+pub(super) async fn tell(dispatcher: &Dispatcher, session: &Session, batching: &RouteBatching) -> Result<(), Status> {
     let mut states = dispatcher.cluster.watch();
     let mut everywhere = dispatcher.route_acks.everywhere();
     let follower = dispatcher.route_acks.join(session.number(), &session.node);
@@ -294,9 +287,9 @@ pub(super) async fn tell(
         if has_news {
             send(session, wire::controller_message::Message::Remote(diff.into())).await?;
         }
-        told_of.send_replace(version);
+        batching.record_sent(version);
         if has_news {
-            tokio::time::sleep(BATCH_DELAY).await;
+            batching.collect_changes().await;
         }
         tokio::select! {
             changed = states.changed() => {

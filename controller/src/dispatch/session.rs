@@ -5,7 +5,7 @@
 //! cluster's controllers and CAs whenever they change. The session ends when any of them fails or this controller loses
 //! leadership; the agent then opens a new one.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use imbl::OrdMap;
 use roster_controller_core::{
@@ -26,15 +26,14 @@ use tokio::sync::{mpsc, watch};
 use tonic::{Status, Streaming};
 
 use super::{
-    Dispatcher, FIRST_MESSAGE_TIMEOUT, duplicate, measure, remote,
+    Dispatcher, FIRST_MESSAGE_TIMEOUT, duplicate, measure,
+    remote::{self, RouteBatching},
     sessions::{Hello, OpenSession, Outbound, Session, send},
 };
 use crate::{auth::is_root_here, forward::Origin, status::malformed};
 
 /// Status batches that were read but not yet proposed. An agent that sends more is blocked.
 const BATCH_QUEUE: usize = 64;
-/// Timeout for sending a node its routing update; longer than that normally takes.
-const ROUTE_UPDATE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum batches merged into one command while the previous command is being persisted.
 const MERGED_BATCHES: usize = 16;
 
@@ -159,15 +158,14 @@ impl SessionTask {
         let dispatcher = &self.dispatcher;
         let (batches, proposals) = mpsc::channel(BATCH_QUEUE);
         let (beats, beats_here) = watch::channel(0);
-        // The state version of the last routing update. Agents that get no routing updates need not wait for one.
-        let (reported, told_here) = watch::channel(if overlays { Version(0) } else { Version(u64::MAX) });
+        let routes = RouteBatching::default();
         tokio::select! {
             end = receive(dispatcher, session, &mut self.inbound, batches, beats) => end,
             end = confirm(dispatcher, session, beats_here) => end,
             end = report(dispatcher, session, proposals) => end,
-            end = assign(dispatcher, session, protocol, told_here) => end,
+            end = assign(dispatcher, session, protocol, overlays.then_some(&routes)) => end,
             // An older agent would close the session on an unknown message.
-            end = remote::tell(dispatcher, session, &reported), if overlays => end,
+            end = remote::tell(dispatcher, session, &routes), if overlays => end,
             end = measure::tell(dispatcher, session), if measures => end,
             () = session.closed().cancelled() => {
                 Err(Status::aborted("a newer session of this node replaced this one: two agents may have its name"))
@@ -324,12 +322,12 @@ async fn await_architecture_lookup(dispatcher: &Dispatcher, node: &NodeId) -> Re
 }
 
 /// Sends the node's assignment set, then a diff for every generation observed; also the cluster's controllers and CAs
-/// whenever they change. A slow agent skips generations.
+/// whenever they change. A slow agent skips generations. `routes` is `None` if the agent gets no routing updates.
 async fn assign(
     dispatcher: &Dispatcher,
     session: &Session,
     protocol: u32,
-    mut others_told: watch::Receiver<Version>,
+    routes: Option<&RouteBatching>,
 ) -> Result<(), Status> {
     await_architecture_lookup(dispatcher, &session.node).await?;
     let mut states = dispatcher.cluster.watch();
@@ -362,11 +360,12 @@ async fn assign(
             let mut next = for_protocol(protocol, state.assignment_set(&session.node));
             state.add_restart_policies(&mut next);
             state.add_start_settings(&node.id, &mut next);
-            if sent.as_ref().is_some_and(|sent| stops_more(sent, &next) || joins_network(sent, &next)) {
+            if let Some(routes) = routes
+                && sent.as_ref().is_some_and(|sent| stops_more(sent, &next) || joins_network(sent, &next))
+            {
                 // The node must route its ports and DNS names to the replacements before it stops its own tasks, and
                 // must know a network's other replicas before it starts a client of them.
-                let has_heard = others_told.wait_for(|reported| *reported >= state.version);
-                let _one_way_or_the_other = tokio::time::timeout(ROUTE_UPDATE_TIMEOUT, has_heard).await;
+                routes.flush(state.version).await;
             }
             let message = match &sent {
                 None => {
