@@ -467,13 +467,8 @@ impl<R: Runtime> Reconciler<R> {
         // A shim knows other containers only by their task IDs.
         if let Some(Cause::OomKilled { largest_container: Some(user), .. }) = &mut status.cause
             && let Some(set) = &self.current.set
-            && let Some(assignment) = set.tasks.values().find(|assignment| assignment.task.as_str() == user)
         {
-            *user = if assignment.spec.plain.is_some() {
-                assignment.service.name.to_string()
-            } else {
-                format!("{}/{}", assignment.service.stack, assignment.name())
-            };
+            *user = container_name(set, user);
         }
         if let Err(error) = self.parts.journal.ended(task, &status) {
             error!("{}; {task} may be started once more when the agent restarts", Chain(&error));
@@ -556,6 +551,15 @@ impl<R: Runtime> Reconciler<R> {
         work.reported = Some(status.clone());
         let times = work.timings.times(&status, BootTime::now());
         self.parts.statuses.report(&assignment.task, status, times);
+    }
+}
+
+/// The name by which users know a task's container, or its ID if the set does not have the task.
+pub(crate) fn container_name(set: &AssignmentSet, id: &str) -> String {
+    match set.tasks.values().find(|assignment| assignment.task.as_str() == id) {
+        Some(assignment) if assignment.spec.plain.is_some() => assignment.service.name.to_string(),
+        Some(assignment) => format!("{}/{}", assignment.service.stack, assignment.name()),
+        None => id.to_owned(),
     }
 }
 

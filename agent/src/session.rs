@@ -14,6 +14,7 @@ mod address;
 mod answer;
 mod discovery;
 mod disk_pressure;
+mod disk_users;
 mod duplicate;
 mod files;
 mod handlers;
@@ -355,9 +356,10 @@ impl<S: Handlers> Sessions<S> {
         warnings.extend(crate::capacity::memory_cgroup_warning());
         warnings.extend(self.machine.check(&self.node));
         let disk_pressure = self.disk_pressure.lock().check();
-        warnings.extend(disk_pressure.iter().map(|it| {
-            format!("{it}: see `rctl system df` and `rctl stats` for what uses it, or run `rctl image prune`")
-        }));
+        if let Some(shortage) = &disk_pressure {
+            let set = self.wanted.borrow().set.clone().unwrap_or_default();
+            warnings.push(self.disk_pressure.lock().warning(shortage, set));
+        }
         let (tunnel, tunnel_key) = (self.tunnel(), *self.tunnel_key.borrow());
         Changing { warnings, disk_pressure, claims, routes6, devices: found.names(), tunnel, tunnel_key }
     }

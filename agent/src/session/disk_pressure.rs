@@ -1,10 +1,20 @@
 //! Detects that the disk of the data directory has no space or inodes for another container.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
-use roster_util::disk_space::{Available, available_to_root};
+use roster_model::assignment::AssignmentSet;
+use roster_util::{
+    disk_space::{Available, available_to_root},
+    task::start_blocking,
+};
 use tokio::time::Instant;
 use tracing::warn;
+
+use super::disk_users;
 
 const MIN_BYTES: u64 = 1 << 20;
 const MIN_INODES: u64 = 64;
@@ -25,11 +35,13 @@ pub struct DiskPressure {
     shortage: Option<Shortage>,
     /// When a measurement last agreed with `shortage`.
     confirmed: Option<Instant>,
+    /// The result of the search, which runs once for each shortage of space because it can take minutes.
+    largest_user: Option<Arc<OnceLock<Option<String>>>>,
 }
 
 impl DiskPressure {
     pub fn new(data_dir: PathBuf) -> Self {
-        Self { data_dir, shortage: None, confirmed: None }
+        Self { data_dir, shortage: None, confirmed: None, largest_user: None }
     }
 
     /// Measures the disk and describes the shortage. The text has no amounts, because each new text is an event.
@@ -38,11 +50,28 @@ impl DiskPressure {
             Ok(available) => self.observe(available, Instant::now()),
             Err(error) => warn!("cannot measure the disk of {}: {error}", self.data_dir.display()),
         }
+        if self.shortage != Some(Shortage::Space) {
+            self.largest_user = None;
+        }
         let resource = match self.shortage? {
             Shortage::Space => "space",
             Shortage::Inodes => "inodes",
         };
         Some(format!("the disk of {} has no free {resource}", self.data_dir.display()))
+    }
+
+    /// Adds a remedy to the result of [`Self::check`], and the largest user as soon as that is known.
+    pub(super) fn warning(&mut self, shortage: &str, set: Arc<AssignmentSet>) -> String {
+        if self.shortage == Some(Shortage::Space) && self.largest_user.is_none() {
+            let result = self.largest_user.insert(Arc::default()).clone();
+            let data_dir = self.data_dir.clone();
+            start_blocking(move || _ = result.get_or_init(|| disk_users::largest(&data_dir, &set)));
+        }
+        let largest = match self.largest_user.as_deref().and_then(OnceLock::get) {
+            Some(Some(user)) => format!(", and the largest part of Roster's data is {user}"),
+            _ => String::new(),
+        };
+        format!("{shortage}{largest}: remove a container or files that are not needed, or run `rctl image prune`")
     }
 
     fn observe(&mut self, available: Available, now: Instant) {

@@ -108,6 +108,11 @@ fn a_container_that_fills_the_disk_of_both_daemons_can_be_removed() {
     }
     assert!(!cluster.keep_controller(), "{}", cluster.log("roster-controller"));
 
+    wait::until("the warning to name the writer", || {
+        let nodes = cluster.ok(&["node", "ls", "-o", "json"]);
+        if nodes.contains("the largest part of Roster's data is container writer/s.1 (") { Ok(()) } else { Err(nodes) }
+    });
+
     cluster.ok(&["pause", "writer/s"]);
     cluster.kill_controller();
     cluster.start_controller();
