@@ -47,7 +47,7 @@ impl OpenRouter {
         Ok(())
     }
 
-    fn generation(&self) -> Result<u32, NftError> {
+    pub(super) fn generation(&self) -> Result<u32, NftError> {
         nft::generation(&self.netfilter).map_err(NftError::Kernel)
     }
 

@@ -54,15 +54,30 @@ impl Router {
     /// See [`crate::refusals`].
     pub(crate) async fn count_refusals(&self, services: &Services) -> Result<BTreeMap<ServiceId, u64>, NetworkError> {
         let mut routing = self.routing.lock().await;
-        let Some(OpenRouter { refusals, netfilter, netns, .. }) = &mut routing.router else {
-            return Ok(BTreeMap::new());
-        };
-        let totals = refusals.read(netfilter, Some(&netns.file), "roster_refusals", services).await;
-        totals.map_err(NetworkError::RefusalCounters)
+        let Some(router) = &mut routing.router else { return Ok(BTreeMap::new()) };
+        router.count_refusals(services).await.map_err(NetworkError::RefusalCounters)
     }
 }
 
 impl OpenRouter {
+    async fn count_refusals(&mut self, services: &Services) -> Result<BTreeMap<ServiceId, u64>, NftError> {
+        let before = self.generation()?;
+        let totals = self.refusals.read(&self.netfilter, Some(&self.netns.file), "roster_refusals", services).await?;
+        self.accept_changes_since(before)?;
+        Ok(totals)
+    }
+
+    /// Keeps a change of the counters from looking like damage to the router's own rules.
+    fn accept_changes_since(&mut self, before: u32) -> Result<(), NftError> {
+        let current = self.generation()?;
+        if let Some((generation, _)) = &mut self.loaded
+            && *generation == before
+        {
+            *generation = current;
+        }
+        Ok(())
+    }
+
     async fn count_at(&mut self, wanted: Counted) -> Result<(), NftError> {
         let text = match &self.counted {
             Some(counted) if *counted == wanted => return Ok(()),
@@ -77,13 +92,9 @@ impl OpenRouter {
         };
         self.counted = None;
         if !text.is_empty() {
-            let before = nft::generation(&self.netfilter).map_err(NftError::Kernel)?;
+            let before = self.generation()?;
             nft::load_within(&self.netns.file, &text).await?;
-            let after = nft::generation(&self.netfilter).map_err(NftError::Kernel)?;
-            // The router's own rules are unchanged, so only update their generation.
-            if let Some((generation, _)) = self.loaded.as_mut().filter(|(generation, _)| *generation == before) {
-                *generation = after;
-            }
+            self.accept_changes_since(before)?;
         }
         self.counted = Some(wanted);
         Ok(())

@@ -110,3 +110,22 @@ fn each_request_counts_once_however_it_is_sent() {
         assert_eq!(traces(&dir), NOTHING);
     });
 }
+
+#[test]
+#[ignore = "needs root"]
+fn changing_the_counters_causes_no_repair() {
+    on_a_host(|dir| async move {
+        let network = Network::open(config(&dir)).await.unwrap();
+        let mut stage = Stage::of(vec![("front", view(1, &[("s/web", Some(200))]))]);
+        stage.join(&network, "s/web.1", &[("front", 11)]).await;
+        network.apply_directory(&stage.0).await.unwrap();
+        let destinations = crate::Destinations { addresses: vec![[10, 201, 1, 200].into()], ports: vec![8080] };
+        for services in [[("s/web".parse().unwrap(), destinations)].into(), [].into()] {
+            network.count_requests(&[task("s-web-1")].into()).await.unwrap();
+            assert_eq!(network.count_refusals(&services).await.unwrap().len(), services.len());
+            assert_eq!(network.router.repair().await.unwrap(), [""; 0]);
+            assert_eq!(network.bridge.repair().await.unwrap(), [""; 0]);
+        }
+        network.remove().await.unwrap();
+    });
+}
