@@ -58,7 +58,7 @@ use super::{
     directory::{Directory, RemoteHosts},
     dns::{Zone, files::Files, process},
     firewall::Firewall,
-    ifname, ipv6,
+    ifname,
     netfilter::Netfilter,
     netlink::{Link, Netlink},
     netns::{self, Netns, Settings},
@@ -121,6 +121,7 @@ struct Routing {
     liveness: liveness::Liveness,
     /// Subnets that conflict with an address or route of this host and have already been logged.
     unrouted: BTreeSet<Subnet>,
+    repair_rounds: usize,
 }
 
 /// Why the containers of other hosts are unreachable.
@@ -459,10 +460,11 @@ impl Router {
         Ok(address)
     }
 
-    /// Repairs the router and returns what was missing. Costs about ten syscalls if nothing was.
+    /// Repairs the router and returns what was missing. Costs a few dozen syscalls if nothing was.
     pub(super) async fn repair(&self) -> Result<Vec<String>, NetworkError> {
         let mut routing = self.routing.lock().await;
         self.retry_tunnel(&mut routing).await?;
+        routing.repair_rounds = routing.repair_rounds.wrapping_add(1);
         let Some(router) = &routing.router else { return Ok(Vec::new()) };
         let has_directory = *routing.has_directory.borrow();
         let is_cut_off = match &router.tunnel {
@@ -470,12 +472,9 @@ impl Router {
             None => false,
         };
         let mut missing = Vec::new();
-        let leads = |subnet: &Subnet| crate::bridge::source_toward(subnet.first()) == Some(router.uplink.host);
         let port = self.bridge.link(&ifname::router(&self.config.bridge)).await?;
         let is_connected = |port: &Link| port.controller.is_some() && port.is_up;
-        let routes_v6 = |subnet: &Subnet6| ipv6::leads_to_router(subnet, router.uplink.host);
-        let leads = router.subnets.iter().all(leads) && router.v6.iter().flatten().all(routes_v6);
-        if !port.as_ref().is_some_and(is_connected) || !leads {
+        if !port.as_ref().is_some_and(is_connected) || !router.has_host_routes(routing.repair_rounds) {
             missing.push("the containers' router was not connected".to_owned());
             routing.router = None;
         } else if has_directory && router.loaded.as_ref().map(|(at, _)| *at) != nft::generation(&router.netfilter).ok()

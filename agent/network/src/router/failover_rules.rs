@@ -44,12 +44,14 @@ fn removal(ip: &str) -> String {
 }
 
 /// The priority of `check_route` is after load balancing, and before virtual IPs without backends are refused.
+///
+/// The set has no declared size, because the kernel would allocate that many buckets and walk them for each read.
 fn table(ip: &str, address_type: &str, uplink: impl Display) -> String {
     let removal = removal(ip);
     format!(
         "\
 {removal}table {ip} {TABLE} {{
- set {SET} {{ type {address_type}; size 16384; flags dynamic,timeout; timeout 1s; }}
+ set {SET} {{ type {address_type}; flags dynamic,timeout; timeout 1s; }}
  chain track_hosts {{ type filter hook forward priority 5;
   ct state new oifname {TUNNEL} update @{SET} {{ rt {ip} nexthop }}
  }}

@@ -16,9 +16,29 @@ use rtnetlink::RouteMessageBuilder;
 
 use super::{OpenRouter, Router, Unrouted};
 use crate::{
-    NetworkError, host, ipv6,
+    NetworkError,
+    bridge::source_toward,
+    host, ipv6,
     subnet::{self, Subnet},
 };
+
+/// Each check takes a socket, and a host routes the subnets of all stacks that publish a port.
+const CHECKS_PER_ROUND: usize = 8;
+
+impl OpenRouter {
+    /// Checks some of the host's routes to the router, and others in the next round. Routes usually vanish all at once,
+    /// which every round notices.
+    pub(super) fn has_host_routes(&self, round: usize) -> bool {
+        let host = self.uplink.host;
+        sample(&self.subnets, round).all(|subnet| source_toward(subnet.first()) == Some(host))
+            && self.v6.iter().flat_map(|v6| sample(v6, round)).all(|subnet| ipv6::leads_to_router(subnet, host))
+    }
+}
+
+fn sample<T>(subnets: &BTreeSet<T>, round: usize) -> impl Iterator<Item = &T> {
+    let rounds = subnets.len().div_ceil(CHECKS_PER_ROUND).max(1);
+    subnets.iter().skip(round % rounds).step_by(rounds)
+}
 
 impl Router {
     /// Routes these networks to the router. Returns the subnets that conflict with an address or route of this host;

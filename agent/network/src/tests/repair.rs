@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use super::{fast_path::Line, *};
+use super::{
+    fast_path::Line,
+    networks::{Stage, view},
+    *,
+};
 
 const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
 
@@ -99,5 +103,25 @@ fn the_network_is_repaired_automatically_after_adoption() {
         until("publishes again", || run("nft list tables").contains("roster")).await;
         assert_eq!(within(&neighbour, || ask(WIRE, 8080)).unwrap().0, "a");
         keeping.abort();
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn each_of_many_routes_is_repaired_within_a_few_rounds() {
+    on_a_host(|dir| async move {
+        let network = Network::open(config(&dir)).await.unwrap();
+        let names: Vec<String> = (1..=20).map(|number| format!("net{number}")).collect();
+        let stage = Stage::of(names.iter().zip(1..).map(|(name, number)| (name.as_str(), view(number, &[]))).collect());
+        network.apply_directory(&stage.0).await.unwrap();
+        let routes = run("ip route");
+        for number in [1, 2, 3, 20] {
+            run(&format!("ip route delete 10.201.{number}.0/24"));
+            for _ in 0..3 {
+                network.router.repair().await.unwrap();
+            }
+            assert_eq!(run("ip route"), routes, "route {number}");
+        }
+        network.remove().await.unwrap();
     });
 }
