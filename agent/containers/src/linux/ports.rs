@@ -1,6 +1,6 @@
 //! Detects conflicts between published ports and other users of those ports on this host.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::LazyLock};
 
 use roster_agent_network::Publication;
 use roster_model::{assignment::Assignment, cause::Cause, spec::Protocol};
@@ -53,13 +53,14 @@ impl LinuxRuntime {
         }
         // Ignore errors here. They are reported where they matter, at the next container start.
         let listening = |protocol| roster_agent_network::listening_ports(protocol).unwrap_or_default();
-        let (tcp, udp) = (listening(Protocol::Tcp), listening(Protocol::Udp));
+        // Listing UDP sockets walks a large table of the kernel, and most clusters publish no UDP port.
+        let (tcp, udp) = (listening(Protocol::Tcp), LazyLock::new(|| listening(Protocol::Udp)));
         let publishers = self.network.publishers().await.ok();
         let publisher = |port: &Publication| publishers.as_ref()?(port.port, port.protocol, port.host_ip);
         let mut withheld = BTreeSet::new();
         let mut ports = Vec::with_capacity(exposure.ports.len());
         for port in &exposure.ports {
-            let sockets = if port.protocol == Protocol::Tcp { &tcp } else { &udp };
+            let sockets = if port.protocol == Protocol::Tcp { &tcp } else { &*udp };
             match is_beyond(port) && (sockets.contains(&port.port) || publisher(port).is_some()) {
                 true => _ = withheld.insert((port.port, port.protocol)),
                 false => ports.push(port.clone()),

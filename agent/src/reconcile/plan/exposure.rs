@@ -195,10 +195,14 @@ fn remote_hosts(
             }
             remote_hosts.ways.insert(address, host);
             remote_hosts.tasks.insert(address, task.clone());
-            let on = replica.addresses.iter().filter(|(_, own)| **own == address).map(|(network, _)| network);
-            let others = on.filter(|network| !set.networks.contains_key(*network));
-            let known = others.filter_map(|network| Some((network.clone(), remote.networks.get(network)?.clone())));
-            remote_hosts.networks.extend(known);
+            for (network, _) in replica.addresses.iter().filter(|(_, own)| **own == address) {
+                if !remote_hosts.networks.contains_key(network)
+                    && !set.networks.contains_key(network)
+                    && let Some(settings) = remote.networks.get(network)
+                {
+                    remote_hosts.networks.insert(network.clone(), settings.clone());
+                }
+            }
         }
     }
     for (port, backends) in shared.into_iter().filter(|(port, _)| !alone.contains(port)) {
