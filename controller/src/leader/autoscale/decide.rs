@@ -138,17 +138,22 @@ fn memory_warning(first: Load, now: Load, is_last_step: bool) -> String {
 fn up(autoscale: &Autoscale, replicas: u32, totals: &[u64]) -> Option<Decision> {
     let noise = noise(&totals[..totals.len().min(NOISE_SAMPLES)]);
     UP_WINDOWS.into_iter().find_map(|(length, factor)| {
-        let needed = |total: u64| {
-            let certain = total.saturating_sub(noise.saturating_mul(factor));
-            certain.saturating_mul(100).div_ceil(autoscale.target.max(1).saturating_mul(100 + BAND))
-        };
+        let replicas_for =
+            |total: u64| total.saturating_mul(100).div_ceil(autoscale.target.max(1).saturating_mul(100 + BAND));
+        let needed = |total: u64| replicas_for(total.saturating_sub(noise.saturating_mul(factor)));
         let earlier = mean(totals.get(length + BETWEEN..2 * length + BETWEEN)?);
         // A long mean is still high after the load has fallen.
         let total = mean(&totals[..length]).min(totals[0]);
         let to = within_bounds(autoscale, needed(total));
-        let capped = if needed(total) > u64::from(autoscale.max) { ", and no more replicas are allowed" } else { "" };
+        let remark = if needed(total) > u64::from(autoscale.max) {
+            ", and no more replicas are allowed"
+        } else if to < within_bounds(autoscale, replicas_for(total)) {
+            "; the load fluctuates, so further replicas follow only if it stays that high"
+        } else {
+            ""
+        };
         (to.min(within_bounds(autoscale, needed(earlier))) > replicas)
-            .then(|| Decision { to, why: format!("{}{capped}", words(autoscale, total, None)) })
+            .then(|| Decision { to, why: format!("{}{remark}", words(autoscale, total, None)) })
     })
 }
 

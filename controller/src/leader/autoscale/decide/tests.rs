@@ -166,3 +166,12 @@ fn memory_that_more_replicas_do_not_lower_is_reported() {
     }
     assert!(play("service max=2 memory=80\nload 89 for 10").contains("if each still uses 89 %"));
 }
+
+#[test]
+fn a_count_below_what_the_load_suggests_is_explained() {
+    let remark = "the load fluctuates";
+    let noisy = play(&format!("{}load 400 for 6", "load 10\nload 40\n".repeat(20)));
+    assert!(noisy.contains(remark), "{noisy}");
+    let steady = play("load 25 for 40\nload 400 for 6");
+    assert!(steady.contains("1 → 8") && !steady.contains(remark), "{steady}");
+}
