@@ -125,6 +125,9 @@ fn a_controller_whose_disk_is_full_loses_nothing_and_comes_back_by_itself() {
 
     // The first config creates the key file, which needs space.
     cluster.ok(&["config", "create", "first", &cluster.path("spec.yaml").to_string_lossy()]);
+    // Enlarged only now, so that the reserve stays small, and deleting the filler frees enough for the grown state.
+    let disk = cluster.fill().parent().expect("the mount point").to_owned();
+    mount(None::<&str>, &disk, None::<&str>, MsFlags::MS_REMOUNT, Some("size=200m")).expect("remounted");
     let filler = cluster.fill();
     // Send changes until none is acknowledged any more. Those that were acknowledged must survive.
     let (mut acknowledged, mut deaths, mut number, mut configs) = (0, 0, 0, Vec::new());
@@ -156,9 +159,7 @@ fn a_controller_whose_disk_is_full_loses_nothing_and_comes_back_by_itself() {
     let log = cluster.log("roster-controller");
     assert!(log.contains("No space left on device") && !log.contains("damaged"), "{log}");
 
-    // The configs need more than the filler's space.
-    let disk = filler.parent().expect("the mount point");
-    mount(None::<&str>, disk, None::<&str>, MsFlags::MS_REMOUNT, Some("size=400m")).expect("remounted");
+    fs::remove_file(filler).expect("removed");
     wait::until("the controller to answer", || {
         cluster.keep_controller();
         let version = cluster.rctl(&["--request-timeout=1s", "version"]);
