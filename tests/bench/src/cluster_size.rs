@@ -21,6 +21,8 @@ const RESTARTS: usize = 10;
 const POLLS: usize = 50;
 /// Longer than agents postpone any work after a change.
 const SETTLE: Duration = Duration::from_secs(12);
+/// A multiple of the intervals of the agents' periodic work. The other costs are small differences from the idle one.
+const IDLE_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy)]
 struct Cost {
@@ -35,12 +37,14 @@ pub fn measure(programs: &Path, sizes: usize) -> Result<Vec<Row>, String> {
     for (hosts, stacks) in SIZES.into_iter().take(sizes) {
         let cluster = TestCluster::up_with(hosts, 1, programs, |cluster| cluster.configure(heartbeat::SETTING, "10s"));
         for number in 0..stacks {
-            cluster.apply(&format!(
+            let spec = cluster.spec(&format!(
                 "name: s{number}\nservices:\n  web: {{image: roster-hello, ports: ['{}:8080'], \
                  stop_grace_period: 1s, deploy: {{replicas: {REPLICAS}}}}}\n",
                 9000 + number
             ));
+            cluster.ok(&["apply", "--detach", &spec.to_string_lossy()]);
         }
+        cluster.until_running(stacks * REPLICAS);
         rows.extend(measure_cluster(&cluster, programs)?);
         cluster.down();
     }
@@ -66,7 +70,10 @@ fn measure_cluster(cluster: &TestCluster, programs: &Path) -> Result<Vec<Row>, S
     let session = Session::login(&operator, &server.line())?;
     sleep(SETTLE);
 
-    let idle = cost(&daemons, || Ok(()))?;
+    let idle = cost(&daemons, || {
+        sleep(IDLE_TIME - SETTLE);
+        Ok(())
+    })?;
     let restarts = cost(&daemons, || {
         for number in 0..RESTARTS {
             cluster.ok(&["restart", &format!("s{number}/web.1")]);
