@@ -201,7 +201,9 @@ fn an_ordinary_application_works_from_a_machine_that_is_no_node() {
     cluster.kill("h3");
     cluster.start("h3");
     site.until_page("items", "seed\nfirst\nedited\nlast");
-    wait::until("the recovered database", || site.tasks("db").pop().filter(is_running).ok_or(()));
+    // The lost task counts as running until its agent is back.
+    let is_recovered = |task: &Value| is_running(task) && id(task) != database;
+    wait::until("the recovered database", || site.tasks("db").pop().filter(is_recovered).ok_or(()));
     let runs: Vec<Value> = cluster.all_tasks().into_iter().filter(|task| task["service"] == "db").collect();
     assert_eq!(runs.len(), 2, "its recovery was interrupted: {runs:#?}");
     site.sql("INSERT INTO items VALUES ('after')");
