@@ -53,8 +53,9 @@ impl LinuxRuntime {
         }
         // Ignore errors here. They are reported where they matter, at the next container start.
         let listening = |protocol| roster_agent_network::listening_ports(protocol).unwrap_or_default();
+        let tcp = listening(Protocol::Tcp);
         // Listing UDP sockets walks a large table of the kernel, and most clusters publish no UDP port.
-        let (tcp, udp) = (listening(Protocol::Tcp), LazyLock::new(|| listening(Protocol::Udp)));
+        let udp = LazyLock::new(|| listening(Protocol::Udp));
         let publishers = self.network.publishers().await.ok();
         let publisher = |port: &Publication| publishers.as_ref()?(port.port, port.protocol, port.host_ip);
         let mut withheld = BTreeSet::new();
