@@ -80,7 +80,8 @@ fn warning<'a>(
             "This host has rotated its WireGuard key, which {node} gets only while its agent runs: start that agent \
              if it is stopped. Otherwise, allow the port"
         ),
-        None => "Allow it".to_owned(),
+        // Only one side of an injected partition knows about the fault.
+        None => "Unless `rctl fault ls` shows the cause, allow the port".to_owned(),
     };
     let all: Vec<String> = silent.map(|(address, node)| format!("{node} ({address})")).collect();
     let named = all.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", ");
@@ -138,7 +139,9 @@ mod tests {
     fn the_warning_names_a_host_that_may_have_missed_a_key_rotation() {
         let (address, node) = (Ipv4Addr::new(192, 0, 2, 2), "vm2".parse().unwrap());
         let text = |may_lack_key| warning([(&address, &node)].into_iter(), 7640, &may_lack_key).unwrap();
-        assert!(text(BTreeSet::new()).contains("no response on UDP port 7640. Allow it in the firewalls"));
+        assert!(text(BTreeSet::new()).contains(
+            "no response on UDP port 7640. Unless `rctl fault ls` shows the cause, allow the port in the firewalls"
+        ));
         assert!(text([address].into()).contains("WireGuard key, which vm2 gets only while its agent runs"));
     }
 }
