@@ -12,6 +12,10 @@ use crate::html::Text;
 /// Line height of the legend.
 const LINE: f64 = 18.0;
 
+/// The height of an annotation, and the distance from its vertical centre to its baseline.
+const TEXT_HEIGHT: f64 = 15.0;
+const BASELINE: f64 = 4.0;
+
 /// Minimum width of the y-axis tick labels, so that most figures of a page align.
 const MIN_Y_LABEL_WIDTH: f64 = 50.0;
 
@@ -55,6 +59,8 @@ struct Canvas {
     y: Scale,
     /// Whether series labels are placed at the ends of their lines rather than in a legend above the plot.
     beside: bool,
+    /// The labels in the plot area, which further ones must not overlap.
+    labels: Vec<LabelBox>,
     out: String,
 }
 
@@ -81,6 +87,7 @@ impl Canvas {
             x: plot.x.scale,
             y: plot.y.scale,
             beside,
+            labels: Vec::new(),
             out: String::new(),
         }
     }
@@ -92,6 +99,9 @@ impl Canvas {
             self.mark(mark);
         }
         self.names(&plot.names);
+        for mark in &plot.marks {
+            self.annotation(mark);
+        }
     }
 
     /// Adds a row below the plot that names the kinds of marks in it.
@@ -250,40 +260,48 @@ impl Canvas {
                 let path = shape::path(*style, x, y, radius);
                 self.add(format_args!("<path class=\"{class} s{}\" d=\"{path}\"/>", style % STYLES));
             }
-            Mark::Level { y, text } => {
+            Mark::Level { y, .. } => {
                 let (left, right, at) = (self.left, self.right, self.down(*y));
                 self.add(format_args!("<path class=\"level\" d=\"M{left:.1} {at:.1}H{right:.1}\"/>"));
-                let above = at - 6.0;
-                self.add(format_args!(
-                    "<text class=\"end halo\" x=\"{right:.1}\" y=\"{above:.1}\">{}</text>",
-                    Text(text)
-                ));
             }
             Mark::Fit { style, points } => {
                 let path = self.path(points.iter().copied());
                 self.add(format_args!("<path class=\"fit s{}\" d=\"{path}\"/>", style % STYLES));
             }
+            Mark::Ideal { points } if points.is_empty() => {}
+            Mark::Ideal { points } => {
+                let path = self.path(points.iter().copied());
+                self.add(format_args!("<path class=\"level\" d=\"{path}\"/>"));
+            }
+            // Event markers are drawn underneath all other marks, and text on top of them.
+            Mark::Moment { .. } | Mark::Label { .. } | Mark::Note { .. } => {}
+        }
+    }
+
+    /// Draws the mark's text, if it has any.
+    fn annotation(&mut self, mark: &Mark) {
+        let (class, text, x, y) = match mark {
+            Mark::Level { y, text } => ("end", text.as_str(), self.right, self.down(*y) - 10.0),
+            Mark::Ideal { points } => {
+                let Some(end) = points.last() else { return };
+                ("end", "ideal", self.across(end.0) - 10.0, self.down(end.1) - 10.0)
+            }
             Mark::Label { at, text } => {
                 let x = (self.across(at.0) + 4.0).min(self.width - width(text));
-                let y = (self.down(at.1) + 20.0).min(self.bottom - 3.0);
-                self.add(format_args!("<text class=\"axis halo\" x=\"{x:.1}\" y=\"{y:.1}\">{}</text>", Text(text)));
-            }
-            Mark::Ideal { points } => {
-                let Some(to) = points.last() else { return };
-                let (path, x, y) = (self.path(points.iter().copied()), self.across(to.0) - 10.0, self.down(to.1) - 6.0);
-                self.add(format_args!("<path class=\"level\" d=\"{path}\"/>"));
-                self.add(format_args!("<text class=\"end halo\" x=\"{x:.1}\" y=\"{y:.1}\">ideal</text>"));
+                ("axis", text.as_str(), x, (self.down(at.1) + 16.0).min(self.bottom - 7.0))
             }
             Mark::Note { at, text } => {
-                let (x, y) = ((self.across(at.0) - 9.0).max(self.left + width(text)), self.down(at.1) - 7.0);
-                self.add(format_args!(
-                    "<text class=\"warning end halo\" x=\"{x:.1}\" y=\"{y:.1}\">{}</text>",
-                    Text(text)
-                ));
+                let x = (self.across(at.0) - 9.0).max(self.left + width(text));
+                ("warning end", text.as_str(), x, self.down(at.1) - 11.0)
             }
-            // Event markers are drawn together, underneath all other marks.
-            Mark::Moment { .. } => {}
-        }
+            _ => return,
+        };
+        let start = if class.ends_with("end") { x - width(text) } else { x };
+        let wanted = LabelBox { x: start, y, width: width(text) };
+        let label = wanted.avoiding(&self.labels, TEXT_HEIGHT, self.top..=self.bottom - TEXT_HEIGHT / 2.0);
+        self.labels.push(label);
+        let y = label.y + BASELINE;
+        self.add(format_args!("<text class=\"{class} halo\" x=\"{x:.1}\" y=\"{y:.1}\">{}</text>", Text(text)));
     }
 
     fn path(&self, points: impl Iterator<Item = (f64, f64)>) -> String {
@@ -301,8 +319,9 @@ impl Canvas {
                     width: width(&name.text),
                 })
                 .collect();
-            for (name, LabelBox { x, y, .. }) in names.iter().zip(apart(ends, LINE)) {
-                self.name(name, x, y);
+            for (name, label) in names.iter().zip(apart(ends, LINE)) {
+                self.name(name, label.x, label.y);
+                self.labels.push(label);
             }
             return;
         }
@@ -315,7 +334,7 @@ impl Canvas {
     }
 
     fn name(&mut self, name: &Name, x: f64, y: f64) {
-        let (style, y, text) = (name.style % STYLES, y + 4.0, fit(&name.text, self.width - x));
+        let (style, y, text) = (name.style % STYLES, y + BASELINE, fit(&name.text, self.width - x));
         self.add(format_args!("<text class=\"name halo s{style}\" x=\"{x:.1}\" y=\"{y:.1}\">{}</text>", Text(text)));
     }
 }

@@ -1,5 +1,7 @@
 //! Label sizing and placement.
 
+use std::ops::RangeInclusive;
+
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 /// Character width at the plots' font size, with a margin because the reader's font is unknown.
@@ -34,6 +36,22 @@ pub(super) struct LabelBox {
     pub(super) width: f64,
 }
 
+impl LabelBox {
+    fn is_beside(self, other: Self) -> bool {
+        self.x >= other.x + other.width || other.x >= self.x + self.width
+    }
+
+    /// Moves the label to the nearest y in `range` at which it overlaps none of `others`, if there is one.
+    pub(super) fn avoiding(self, others: &[Self], height: f64, range: RangeInclusive<f64>) -> Self {
+        let obstacles = others.iter().filter(|other| !self.is_beside(**other));
+        let occupied = Vec::from_iter(obstacles.map(|other| [other.y - height, other.y + height]));
+        let edges = occupied.iter().flatten().copied().filter(|y| range.contains(y));
+        let free = edges.chain([self.y]).filter(|y| occupied.iter().all(|[top, bottom]| y <= top || y >= bottom));
+        let nearest = free.min_by(|a, b| (a - self.y).abs().total_cmp(&(b - self.y).abs()));
+        Self { y: nearest.unwrap_or(self.y), ..self }
+    }
+}
+
 /// Moves labels up until they no longer overlap those below. The lowest ones stay in place.
 pub(super) fn apart(mut rooms: Vec<LabelBox>, height: f64) -> Vec<LabelBox> {
     let mut order: Vec<usize> = (0..rooms.len()).collect();
@@ -42,8 +60,7 @@ pub(super) fn apart(mut rooms: Vec<LabelBox>, height: f64) -> Vec<LabelBox> {
         // Each label already placed, starting with the lowest, may push this one further up.
         for below in &order[..placed] {
             let (below, above) = (rooms[*below], &mut rooms[*at]);
-            let beside = above.x >= below.x + below.width || below.x >= above.x + above.width;
-            if !beside {
+            if !above.is_beside(below) {
                 above.y = above.y.min(below.y - height);
             }
         }
@@ -60,6 +77,15 @@ mod tests {
         assert_eq!(fit("shop:2", 100.0), "shop:2");
         assert_eq!(fit("registry/shop:2", 52.0), "…shop:2");
         assert_eq!(fit("shop", 3.0), "");
+    }
+
+    #[test]
+    fn a_label_moves_to_the_nearest_free_position_in_the_plot() {
+        let label = |x, y| LabelBox { x, y, width: 20.0 };
+        let others = [label(0.0, 50.0), label(0.0, 35.0)];
+        assert_eq!(label(20.0, 48.0).avoiding(&others, 10.0, 0.0..=100.0), label(20.0, 48.0));
+        assert_eq!(label(5.0, 48.0).avoiding(&others, 10.0, 0.0..=100.0), label(5.0, 60.0));
+        assert_eq!(label(5.0, 48.0).avoiding(&others, 10.0, 0.0..=55.0), label(5.0, 25.0));
     }
 
     #[test]
