@@ -6,7 +6,7 @@ use crate::{
     bottleneck::limiting_steps,
     grid::Grid,
     imbalance,
-    levels::Level,
+    levels::{Level, levels},
     number::{count, counted, listed, share},
     record::{Experiment, METHOD},
     run_stats::RunStats,
@@ -14,11 +14,19 @@ use crate::{
 
 /// More would push the result off the report's first screen.
 const MAX_DISTURBANCES: usize = 5;
+/// A replica with only one user is idle from each response until that user's next request arrives.
+const MIN_USERS_PER_REPLICA: f64 = 2.0;
 
 pub(crate) fn all(experiment: &Experiment, runs: &[RunStats]) -> impl Iterator<Item = String> {
     let grid = Grid::new(experiment, runs);
     let methods = runs.iter().filter(|run| run.doubts.is_empty()).map(|run| run.method);
-    let others = [unready_replicas(&grid), idle_replicas(&grid), few_requests(experiment, &grid), method_note(methods)];
+    let others = [
+        unready_replicas(&grid),
+        idle_replicas(&grid),
+        few_users(&grid),
+        few_requests(experiment, &grid),
+        method_note(methods),
+    ];
     disturbances(runs).into_iter().chain(others.into_iter().flatten())
 }
 
@@ -89,6 +97,22 @@ fn idle_replicas(grid: &Grid) -> Option<String> {
                 "{} got almost no traffic{}. Load balancing is per connection, so a client with keep-alive needs at least \
                  as many connections as there are replicas.",
                 listed(&Vec::from_iter(idle)),
+                grid.with(series, place)
+            )
+        })
+    })
+}
+
+/// Names the first cell whose throughput may be limited by the number of users, which flattens the scaling curve.
+fn few_users(grid: &Grid) -> Option<String> {
+    grid.axis?.unit()?;
+    grid.places().find_map(|(series, place)| {
+        let highest = levels(place).pop().filter(Level::is_closed_loop)?;
+        (highest.load < MIN_USERS_PER_REPLICA * place.count?).then(|| {
+            format!(
+                "A load of {} leaves replicas waiting for requests{}, so the throughput may be below their capacity. \
+                 Use several users per replica.",
+                highest.name(),
                 grid.with(series, place)
             )
         })

@@ -127,6 +127,21 @@ fn users_get_a_throughput() {
 }
 
 #[test]
+fn too_few_users_for_the_replicas_get_a_remark() {
+    let experiment = Experiment { limit: None, ..experiment(&[("web", &["1", "4"])]) };
+    let with_users = |most: u32| {
+        let runs = ["1", "4"].map(|count| {
+            let mut run = Run { kind: Kind::Users, ..Sample::new(2).rates(1, &[count], 100.0, &[20.0, 70.0]) };
+            (run.steps[0].users, run.steps[1].users) = (Some(1), Some(most));
+            run
+        });
+        summary(&experiment, &runs)
+    };
+    has(&with_users(4), "A load of 4 users leaves replicas waiting for requests with web × 4, so");
+    assert!(!with_users(8).contains("waiting for requests"));
+}
+
+#[test]
 fn timeouts_are_in_the_headline_the_percentiles_and_the_plots() {
     let experiment = Experiment { limit: None, ..experiment(&[]) };
     let mut runs = [Sample::new(1).rates(1, &[], 9000.0, &[600.0])];
