@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use super::{
     Axis, Mark, Name, Plot, Point, STYLES, Scale,
-    label::{LabelBox, apart, fit, width},
+    label::{LabelBox, apart, bold_width, fit, width},
     shape,
 };
 use crate::html::Text;
@@ -296,8 +296,9 @@ impl Canvas {
             }
             _ => return,
         };
-        let start = if class.ends_with("end") { x - width(text) } else { x };
-        let wanted = LabelBox { x: start, y, width: width(text) };
+        // Any text is given the width of bold text, which also keeps neighbouring labels apart.
+        let width = bold_width(text);
+        let wanted = LabelBox { x: if class.ends_with("end") { x - width } else { x }, y, width };
         let label = wanted.avoiding(&self.labels, TEXT_HEIGHT, self.top..=self.bottom - TEXT_HEIGHT / 2.0);
         self.labels.push(label);
         let y = label.y + BASELINE;
@@ -316,7 +317,7 @@ impl Canvas {
                 .map(|name| LabelBox {
                     x: self.across(name.at.0) + 12.0,
                     y: self.down(name.at.1),
-                    width: width(&name.text),
+                    width: bold_width(&name.text),
                 })
                 .collect();
             for (name, label) in names.iter().zip(apart(ends, LINE)) {

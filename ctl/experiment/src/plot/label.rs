@@ -6,9 +6,14 @@ use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 /// Character width at the plots' font size, with a margin because the reader's font is unknown.
 const CHAR_WIDTH: f64 = 7.2;
+const BOLD_CHAR_WIDTH: f64 = 9.0;
 
 pub(super) fn width(text: &str) -> f64 {
     text.width() as f64 * CHAR_WIDTH
+}
+
+pub(super) fn bold_width(text: &str) -> f64 {
+    text.width() as f64 * BOLD_CHAR_WIDTH
 }
 
 /// Truncates the text to fit, keeping its end because that is where image names differ.
