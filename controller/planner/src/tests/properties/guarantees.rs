@@ -93,6 +93,22 @@ fn the_guarantees_hold_when_the_last_working_replica_loses_its_slot() {
 }
 
 #[test]
+fn the_guarantees_hold_when_power_fails_just_as_a_replacement_is_up() {
+    let update = Action::Apply { service: "web", app: App::ExitsLate, policy: Policy::Default };
+    play(&[(update, 20), (Action::Service("worker", ServiceAction::Scale(0)), 20), (Action::ColdStart("c"), 0)]);
+}
+
+#[test]
+fn the_guarantees_hold_when_a_fallback_fits_only_one_node() {
+    play(&[
+        (Action::Node("a", NodeAction::Set(Availability::Pause)), 0),
+        (Action::Service("worker", ServiceAction::Break), 0),
+        (Action::ArmVariants(false), 0),
+        (Action::Apply { service: "worker", app: App::NeverStarts, policy: Policy::TwoAtOnce }, 20),
+    ]);
+}
+
+#[test]
 fn a_single_replica_serves_again_after_each_failed_update() {
     for app in [App::NeverStarts, App::ExitsAtOnce, App::NeverListens, App::NeverHealthy] {
         let mut simulation = Simulation::new();

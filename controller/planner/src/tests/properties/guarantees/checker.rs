@@ -198,7 +198,12 @@ impl Checker<'_> {
     pub(super) fn check_listener_rule(&self, new: &Container) {
         let service = &self.world.state.services[&new.service];
         let mut all = self.hosts.containers.iter().filter(|it| it.service == new.service);
-        let last = all.clone().rfind(|it| it.slot == new.slot && it.age > it.start_time());
+        // A container is reported as up at its start time, unless it stops at that moment.
+        let was_up = |run: &Container| match run.stop {
+            Some(_) => run.age > run.start_time(),
+            None => run.age > 0 && run.age >= run.start_time(),
+        };
+        let last = all.clone().rfind(|run| run.slot == new.slot && was_up(run));
         let replaces_server = last.is_some_and(|last| last.app.works() && last.version < new.version && !last.is_job)
             && !all.any(|it| it.app == App::NeverListens && it.version < new.version);
         let is_restart = last.is_some_and(|last| service.specs.get(&last.version) == service.specs.get(&new.version));
@@ -281,7 +286,11 @@ impl Checker<'_> {
             let is_allowed = spec.restart.max_attempts.is_none_or(|most| failures.len() <= most as usize);
             self.require(is_allowed, "`max_attempts` limits the restarts", service);
             let is_stuck = failures.iter().take_while(|it| it.node == new.node).count() >= 3;
-            let has_choice = self.world.state.nodes.values().any(|it| it.id != new.node && self.accepts(it, spec));
+            // A fallback runs an earlier image, which may exist for fewer architectures.
+            let mut own_spec = spec.clone();
+            own_spec.task.image.clone_from(&new.image);
+            let has_choice =
+                self.world.state.nodes.values().any(|node| node.id != new.node && self.accepts(node, &own_spec));
             self.require(
                 !is_stuck || !has_choice || new.volume.is_some() || matches!(new.slot, Slot::Node(_)),
                 "a failing replica tries another node",
