@@ -198,9 +198,9 @@ impl Checker<'_> {
     pub(super) fn check_listener_rule(&self, new: &Container) {
         let service = &self.world.state.services[&new.service];
         let mut all = self.hosts.containers.iter().filter(|it| it.service == new.service);
-        // A container is reported as up at its start time, unless it has been told to stop by then.
+        // A container is reported as up at its start time, unless it stops at that moment.
         let was_up = |run: &Container| match run.stop {
-            Some((_, age)) => age > run.start_time(),
+            Some(_) => run.age > run.start_time(),
             None => run.age > 0 && run.age >= run.start_time(),
         };
         let last = all.clone().rfind(|run| run.slot == new.slot && was_up(run));
