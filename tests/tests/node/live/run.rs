@@ -48,14 +48,7 @@ fn until_none(cluster: &Cluster) {
 }
 
 fn run(cluster: &Cluster, arguments: &[&str]) -> roster_tests::drive::Output {
-    let mut output = cluster.rctl(&[&["run"], arguments].concat());
-    // On a busy host, the start can take long enough for rctl to say what it is waiting for.
-    if let Some((first, rest)) = output.stderr.split_once('\n')
-        && first.contains(".1 is Preparing: pulling image ")
-    {
-        output.stderr = rest.to_owned();
-    }
-    output
+    cluster.rctl(&[&["run"], arguments].concat())
 }
 
 #[test]
