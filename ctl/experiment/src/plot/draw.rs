@@ -335,7 +335,9 @@ impl Canvas {
     }
 
     fn name(&mut self, name: &Name, x: f64, y: f64) {
-        let (style, y, text) = (name.style % STYLES, y + BASELINE, fit(&name.text, self.width - x));
+        let style = name.style % STYLES;
+        let y = y + BASELINE;
+        let text = fit(&name.text, self.width - x);
         self.add(format_args!("<text class=\"name halo s{style}\" x=\"{x:.1}\" y=\"{y:.1}\">{}</text>", Text(text)));
     }
 }
