@@ -99,6 +99,16 @@ fn the_guarantees_hold_when_power_fails_just_as_a_replacement_is_up() {
 }
 
 #[test]
+fn the_guarantees_hold_when_the_replaced_container_was_never_ready() {
+    play(&[
+        (Action::RemoveStack, 20),
+        (Action::Apply { service: "web", app: App::Works, policy: Policy::Default }, 20),
+        (Action::Replica("limited", 0, ReplicaAction::ToggleReadiness), 0),
+        (Action::ArmVariants(false), 20),
+    ]);
+}
+
+#[test]
 fn the_guarantees_hold_when_a_fallback_fits_only_one_node() {
     play(&[
         (Action::Node("a", NodeAction::Set(Availability::Pause)), 0),

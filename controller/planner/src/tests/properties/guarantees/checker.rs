@@ -198,12 +198,7 @@ impl Checker<'_> {
     pub(super) fn check_listener_rule(&self, new: &Container) {
         let service = &self.world.state.services[&new.service];
         let mut all = self.hosts.containers.iter().filter(|it| it.service == new.service);
-        // A container is reported as up at its start time, unless it stops at that moment.
-        let was_up = |run: &Container| match run.stop {
-            Some(_) => run.age > run.start_time(),
-            None => run.age > 0 && run.age >= run.start_time(),
-        };
-        let last = all.clone().rfind(|run| run.slot == new.slot && was_up(run));
+        let last = all.clone().rfind(|run| run.slot == new.slot && run.has_answered);
         let replaces_server = last.is_some_and(|last| last.app.works() && last.version < new.version && !last.is_job)
             && !all.any(|it| it.app == App::NeverListens && it.version < new.version);
         let is_restart = last.is_some_and(|last| service.specs.get(&last.version) == service.specs.get(&new.version));

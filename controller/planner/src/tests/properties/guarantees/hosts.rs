@@ -96,6 +96,8 @@ pub(super) struct Container {
     /// It started while its replica had another container with the same version.
     pub(super) is_move: bool,
     pub(super) is_overloaded: bool,
+    /// Its agent has seen it answer at some time, and therefore knows what it listens on.
+    pub(super) has_answered: bool,
     /// What its assignment tells its agent to wait for.
     pub(super) awaited: Option<AwaitedListeners>,
     /// It keeps running, but its host is partitioned from the others. `exit` is what they observe.

@@ -149,6 +149,7 @@ impl Simulation {
         }
         let container = self.hosts.containers.iter_mut().rfind(|container| container.task == task.id)?;
         container.advance(0);
+        container.has_answered |= container.answers();
         let status = container.status(self.world.now);
         let observed =
             |status: &TaskStatus| (status.state, status.health, status.readiness, status.local_restart_count());
@@ -186,6 +187,7 @@ impl Simulation {
                 .running()
                 .any(|it| (&it.service, &it.slot, it.version) == (&task.service, &task.slot, task.spec_version)),
             is_overloaded: false,
+            has_answered: false,
             awaited: set.tasks[&task.id].awaited_listeners.clone(),
             is_isolated: false,
             local_restarts: None,
