@@ -320,7 +320,7 @@ impl Canvas {
                     width: bold_width(&name.text),
                 })
                 .collect();
-            for (name, label) in names.iter().zip(apart(ends, LINE)) {
+            for (name, label) in names.iter().zip(apart(ends, LINE, self.top)) {
                 self.name(name, label.x, label.y);
                 self.labels.push(label);
             }

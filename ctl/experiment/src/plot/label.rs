@@ -57,20 +57,26 @@ impl LabelBox {
     }
 }
 
-/// Moves labels up until they no longer overlap those below. The lowest ones stay in place.
-pub(super) fn apart(mut rooms: Vec<LabelBox>, height: f64) -> Vec<LabelBox> {
-    let mut order: Vec<usize> = (0..rooms.len()).collect();
-    order.sort_by(|a, b| rooms[*b].y.total_cmp(&rooms[*a].y));
-    for (placed, at) in order.iter().enumerate() {
-        // Each label already placed, starting with the lowest, may push this one further up.
-        for below in &order[..placed] {
-            let (below, above) = (rooms[*below], &mut rooms[*at]);
-            if !above.is_beside(below) {
-                above.y = above.y.min(below.y - height);
+/// Separates overlapping labels and keeps their vertical order. They move up, and down only to stay below `top`.
+pub(super) fn apart(mut labels: Vec<LabelBox>, height: f64, top: f64) -> Vec<LabelBox> {
+    let mut lowest_first: Vec<usize> = (0..labels.len()).collect();
+    lowest_first.sort_by(|a, b| labels[*b].y.total_cmp(&labels[*a].y));
+    for (rank, &index) in lowest_first.iter().enumerate() {
+        for &below in &lowest_first[..rank] {
+            if !labels[index].is_beside(labels[below]) {
+                labels[index].y = labels[index].y.min(labels[below].y - height);
             }
         }
     }
-    rooms
+    for (rank, &index) in lowest_first.iter().enumerate().rev() {
+        labels[index].y = labels[index].y.max(top);
+        for &above in &lowest_first[rank + 1..] {
+            if !labels[index].is_beside(labels[above]) {
+                labels[index].y = labels[index].y.max(labels[above].y + height);
+            }
+        }
+    }
+    labels
 }
 
 #[cfg(test)]
@@ -96,7 +102,14 @@ mod tests {
     #[test]
     fn names_keep_apart() {
         let room = |x, y| LabelBox { x, y, width: 20.0 };
-        let rooms = apart(vec![room(0.0, 50.0), room(10.0, 52.0), room(5.0, 40.0), room(40.0, 50.0)], 18.0);
+        let rooms = apart(vec![room(0.0, 50.0), room(10.0, 52.0), room(5.0, 40.0), room(40.0, 50.0)], 18.0, 0.0);
         assert_eq!(rooms, [room(0.0, 34.0), room(10.0, 52.0), room(5.0, 16.0), room(40.0, 50.0)]);
+    }
+
+    #[test]
+    fn names_stay_below_the_axis_title() {
+        let label = |x, y| LabelBox { x, y, width: 20.0 };
+        let labels = apart(vec![label(0.0, 32.0), label(10.0, 30.0), label(0.0, 90.0), label(40.0, 30.0)], 18.0, 28.0);
+        assert_eq!(labels, [label(0.0, 46.0), label(10.0, 28.0), label(0.0, 90.0), label(40.0, 30.0)]);
     }
 }
