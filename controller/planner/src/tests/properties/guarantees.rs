@@ -109,6 +109,11 @@ fn the_guarantees_hold_when_the_replaced_container_was_never_ready() {
 }
 
 #[test]
+fn the_guarantees_hold_when_a_service_is_removed_and_created_during_a_partition() {
+    play(&[(Action::Node("a", NodeAction::Partition), 0), (Action::Rename, 0), (Action::Rename, 0)]);
+}
+
+#[test]
 fn the_guarantees_hold_when_a_fallback_fits_only_one_node() {
     play(&[
         (Action::Node("a", NodeAction::Set(Availability::Pause)), 0),

@@ -197,7 +197,7 @@ impl Checker<'_> {
     /// A container is about to start with what its agent was told to wait for.
     pub(super) fn check_listener_rule(&self, new: &Container) {
         let service = &self.world.state.services[&new.service];
-        let mut all = self.hosts.containers.iter().filter(|it| it.service == new.service);
+        let mut all = self.hosts.containers.iter().filter(|run| run.service == new.service && !run.is_orphaned);
         let last = all.clone().rfind(|run| run.slot == new.slot && run.has_answered);
         let replaces_server = last.is_some_and(|last| last.app.works() && last.version < new.version && !last.is_job)
             && !all.any(|it| it.app == App::NeverListens && it.version < new.version);

@@ -92,6 +92,9 @@ impl Simulation {
             state.newest_task(&it.service, &it.slot).is_some() && !state.services[&it.service].removing
         };
         self.hosts.containers.retain(|it| it.exit.is_none() || it.is_isolated || exists(it));
+        for container in &mut self.hosts.containers {
+            container.is_orphaned |= !state.services.contains_key(&container.service);
+        }
         self.run_agents() || has_changed
     }
 
@@ -190,6 +193,7 @@ impl Simulation {
             has_answered: false,
             awaited: set.tasks[&task.id].awaited_listeners.clone(),
             is_isolated: false,
+            is_orphaned: false,
             local_restarts: None,
             stop: if let Desired::Stop(reason) = &task.desired { Some((reason.clone(), 0)) } else { None },
             exit: None,
