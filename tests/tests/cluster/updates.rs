@@ -203,6 +203,32 @@ fn the_earlier_version_returns_after_a_crash_without_a_failed_connection() {
 
 #[test]
 #[ignore = "needs root"]
+fn the_earlier_version_returns_when_the_last_working_replica_is_drained_during_a_backoff() {
+    let cluster = TestCluster::up(2, 1);
+    let version = |probe| {
+        json!({
+            "healthcheck": {"test": probe, "interval": "200ms", "start_period": "1s"},
+            "deploy": {"mode": "global", "restart_policy": {"delay": "1h"}},
+        })
+    };
+    cluster.apply(&shop(&version("true")));
+    assert_eq!(apply(&cluster, &version("false"), "--detach").code, 0);
+    let working_host = wait::until("one replica to wait for its restart", || {
+        let tasks = cluster.tasks();
+        let in_state = |state| tasks.iter().find(|task| task["state"] == state);
+        match (in_state("Running"), in_state("Pending")) {
+            (Some(working), Some(_)) => Ok(node(working).to_owned()),
+            _ => Err(tasks.clone()),
+        }
+    });
+    cluster.ok(&["node", "drain", &working_host]);
+    outside(&cluster, &HOSTS);
+    until_services_show(&cluster, "the new version failed: unhealthy");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_version_that_lacks_a_port_of_its_predecessor_fails() {
     let cluster = TestCluster::up(1, 1);
     let file = |metrics_address: &str| {

@@ -89,8 +89,10 @@ fn cause_of_outage(draft: &mut Draft, service: &Service, wanted: &DesiredSlots) 
     if !failing.iter().all(|replica| spec_version::fallback(state, service, &replica.newest).is_some()) {
         return None;
     }
-    let failed = &failing.into_iter().find(|replica| has_failed_for_good(state, service, replica, clock))?.newest;
-    match time_left_for_peers(state, service, failed, clock) {
+    // The latest failure is the least likely to date from the restart of another service.
+    let failures = failing.into_iter().filter_map(|replica| conclusive_failure(state, service, replica, clock));
+    let failed = failures.min_by_key(|failed| failed.task.status.state.is_terminal().then_some(failed.age))?;
+    match time_left_for_peers(state, service, &failed, clock) {
         Duration::ZERO => Some(restart::original(&failed.task)),
         left => {
             if !failed.task.status.state.is_terminal() {
@@ -101,20 +103,22 @@ fn cause_of_outage(draft: &mut Draft, service: &Service, wanted: &DesiredSlots) 
     }
 }
 
-/// Whether a failing replica has had its chance. One crash may be an accident, so it takes a second unless none follows.
-fn has_failed_for_good(state: &ClusterState, service: &Service, replica: &Replica, clock: &Clock) -> bool {
-    let (record, status) = (&replica.newest, &replica.newest.task.status);
-    let failed_its_healthcheck = matches!(status.cause, Some(Cause::Unhealthy { .. }));
-    if record.task.desired != Desired::Run {
-        false
-    } else if status.state.is_terminal() {
-        failed_its_healthcheck || record.failures != Failures::None || is_last(state, service, &record.task, clock)
-    } else {
-        // A database may be recovering, so its agent decides when to stop it.
-        let has_data = service.has_image_volumes || service.spec.task.has_writable_data();
-        replica.failure.as_ref().is_some_and(|failed| failed.id == record.task.id)
-            && !(failed_its_healthcheck && has_data)
+/// The replica's last failure, if it justifies going back. One crash may be an accident, so it takes a second unless
+/// none follows. The next attempt may already be waiting or starting, if another replica was up until now.
+fn conclusive_failure(state: &ClusterState, service: &Service, replica: &Replica, clock: &Clock) -> Option<TaskRecord> {
+    let (failed, newest) = (TaskRecord::new(state, service, replica.failure.as_ref()?, clock), &replica.newest.task);
+    let failed_its_healthcheck = matches!(failed.task.status.cause, Some(Cause::Unhealthy { .. }));
+    let has_exited = failed.task.status.state.is_terminal();
+
+    // A database may be recovering, so its agent decides when to stop it.
+    let has_data = service.has_image_volumes || service.spec.task.has_writable_data();
+    let may_be_recovering =
+        has_data && newest.status.state == TaskState::Running && (has_exited || failed_its_healthcheck);
+    if newest.desired != Desired::Run || may_be_recovering {
+        return None;
     }
+    let is_first_crash = has_exited && !failed_its_healthcheck && failed.failures == Failures::None;
+    (!is_first_crash || is_last(state, service, newest, clock)).then_some(failed)
 }
 
 /// Whether the task has terminated, and is not restarted.
@@ -138,20 +142,25 @@ fn time_left_for_peers(state: &ClusterState, service: &Service, failed: &TaskRec
         (Some(_), None) if failed.age < STALL_TIMEOUT => service.update_policy().monitor,
         _ => return Duration::ZERO,
     };
+    let is_replaced = state.newest_task(&service.id, &failed.task.slot).is_some_and(|task| task.id != failed.task.id);
+    let since_exit = is_replaced.then_some(failed.age);
     let mut left = Duration::ZERO;
     for peer in state.stack_services(&service.id).filter(|peer| peer.id != service.id && peer.is_applied()) {
         let slots = DesiredSlots::of(state, peer, clock).slots();
         let replicas =
             if peer.stopped || peer.spec.is_job() { Vec::new() } else { Replica::all(state, peer, &slots, clock) };
-        let waits = replicas.iter().filter_map(|replica| time_to_be_available(&replica.serving, run_time));
+        let waits = replicas.iter().filter_map(|replica| time_to_be_available(&replica.serving, run_time, since_exit));
         left = left.max(waits.min().unwrap_or_default());
     }
     left
 }
 
-/// How soon the task will have been up for `uptime`. `None`: it is not on its way there.
-fn time_to_be_available(record: &TaskRecord, uptime: Duration) -> Option<Duration> {
+/// How soon the task will have been up for `uptime`. `None`: it is not on its way there. `since_exit` is the age of
+/// a failure that is judged only after its task was replaced.
+fn time_to_be_available(record: &TaskRecord, uptime: Duration, since_exit: Option<Duration>) -> Option<Duration> {
     match record.condition {
+        // Its condition at the time of the failure is no longer known.
+        _ if since_exit.is_some_and(|since_exit| record.age <= since_exit) => Some(STALL_TIMEOUT / 10),
         ReplicaCondition::Stable | ReplicaCondition::Monitored { .. } => Some(uptime.saturating_sub(record.age)),
         ReplicaCondition::Starting | ReplicaCondition::Stopping if record.task.node.is_some() => {
             Some(STALL_TIMEOUT / 10)

@@ -93,6 +93,18 @@ fn the_guarantees_hold_when_the_last_working_replica_loses_its_slot() {
 }
 
 #[test]
+fn the_guarantees_hold_when_the_last_working_replica_is_drained_during_a_backoff() {
+    let drain = |node| Action::Node(node, NodeAction::Set(Availability::Drain));
+    play(&[
+        (drain("c"), 0),
+        (Action::Service("exporter", ServiceAction::Break), 0),
+        (Action::Apply { service: "exporter", app: App::DownloadsSlowly, policy: Policy::Default }, 20),
+        (Action::ArmVariants(false), 400),
+        (drain("b"), 20),
+    ]);
+}
+
+#[test]
 fn the_guarantees_hold_when_power_fails_just_as_a_replacement_is_up() {
     let update = Action::Apply { service: "web", app: App::ExitsLate, policy: Policy::Default };
     play(&[(update, 20), (Action::Service("worker", ServiceAction::Scale(0)), 20), (Action::ColdStart("c"), 0)]);
