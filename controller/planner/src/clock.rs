@@ -11,7 +11,7 @@ use imbl::{OrdMap, ordmap::DiffItem};
 use roster_controller_core::state::{Brake, ClusterState};
 use roster_model::{
     id::{NodeId, TaskId, Version},
-    node::{Maintenance, Node},
+    node::{Maintenance, Node, NodeState},
     task::{Health, Task, TaskState},
     time::Timestamp,
 };
@@ -41,6 +41,8 @@ struct Observations {
     nodes: OrdMap<NodeId, Arc<Node>>,
     /// Since when each node has been schedulable.
     open: OrdMap<NodeId, Timestamp>,
+    /// Since when each node that is not Ready has been so.
+    down: OrdMap<NodeId, Timestamp>,
     maintenance: OrdMap<NodeId, MaintenanceDeadline>,
 }
 
@@ -62,6 +64,8 @@ struct Transition {
     bound: Option<Timestamp>,
     /// How long it was up before this transition, if it was seen running with a healthcheck.
     healthy: Option<Duration>,
+    /// If its node was down at this transition: how long the task had been up when the node went down.
+    uptime_before_loss: Option<Duration>,
 }
 
 /// A clock without observations, which trusts every stored timestamp.
@@ -97,6 +101,13 @@ impl Clock {
     /// How long a terminated task was up: with a healthcheck, only while it counted as healthy.
     pub(crate) fn up_for(&self, task: &Task) -> Option<Duration> {
         task.status.healthy_for.or_else(|| self.seen.turn(task)?.healthy).or_else(|| self.ran_for(task))
+    }
+
+    /// How long the task had been up when its node went down. Whether it kept running after that is unknown.
+    pub(crate) fn uptime_before_loss(&self, task: &Task) -> Option<Duration> {
+        // The plan in progress may have orphaned the task, which is not observed yet.
+        let turn = self.seen.turns.get(&task.id)?;
+        if turn.state.is_terminal() { turn.uptime_before_loss } else { self.seen.uptime_before_loss(task, turn) }
     }
 
     /// How long a terminated task ran. Allows for its host's clock having been adjusted meanwhile.
@@ -141,6 +152,11 @@ impl Observations {
         self.turns.get(&task.id).filter(|turn| turn.is_of(task))
     }
 
+    fn uptime_before_loss(&self, task: &Task, turn: &Transition) -> Option<Duration> {
+        let down_since = self.down.get(task.node.as_ref()?)?;
+        turn.up.then(|| down_since.since(turn.at))
+    }
+
     /// `reported` is the wall-clock time, `now` the monotonic time.
     fn observe(&mut self, state: &ClusterState, reported: Timestamp, now: Timestamp) {
         if state.version <= self.version {
@@ -157,7 +173,8 @@ impl Observations {
                     if !before.is_some_and(|turn| turn.is_of(task)) {
                         let turn =
                             if first { Transition::before(task, now) } else { Transition::seen(task, before, now) };
-                        self.turns.insert(id.clone(), turn);
+                        let uptime_before_loss = before.and_then(|before| self.uptime_before_loss(task, &before));
+                        self.turns.insert(id.clone(), Transition { uptime_before_loss, ..turn });
                     }
                 }
             }
@@ -176,10 +193,14 @@ impl Observations {
                 DiffItem::Remove(id, _) => (id, None),
                 DiffItem::Add(id, node) | DiffItem::Update { new: (id, node), .. } => (id, Some(node)),
             };
-            match node.filter(|node| is_schedulable(node)) {
-                None => _ = self.open.remove(id),
-                Some(_) if self.open.contains_key(id) => {}
-                Some(node) => _ = self.open.insert(id.clone(), if first { node.since.min(now) } else { now }),
+            let schedulable = node.filter(|node| is_schedulable(node));
+            let down = node.filter(|node| node.state != NodeState::Ready);
+            for (times, node) in [(&mut self.open, schedulable), (&mut self.down, down)] {
+                match node {
+                    None => _ = times.remove(id),
+                    Some(_) if times.contains_key(id) => {}
+                    Some(node) => _ = times.insert(id.clone(), if first { node.since.min(now) } else { now }),
+                }
             }
             match node.and_then(|node| node.maintenance) {
                 None => _ = self.maintenance.remove(id),
@@ -213,7 +234,15 @@ impl Transition {
         let local_restarts = task.status.local_restart_count();
         let same_container = before.filter(|turn| turn.local_restarts == local_restarts);
         let healthy = same_container.and_then(so_far).or(is_checked.then_some(Duration::ZERO));
-        Self { state: task.status.state, up: task.status.has_come_up(), local_restarts, at: now, bound, healthy }
+        Self {
+            state: task.status.state,
+            up: task.status.has_come_up(),
+            local_restarts,
+            at: now,
+            bound,
+            healthy,
+            uptime_before_loss: None,
+        }
     }
 
     fn is_of(&self, task: &Task) -> bool {

@@ -92,6 +92,7 @@ impl TaskRecord {
         let (failures, age) = (Failures::before(task), clock.since_transition(task));
         let recovery_time = history::recovery_time(state, service, task, clock);
         let uptime = if task.status.has_come_up() { Some(age) } else { clock.up_for(task) };
+        let confirmed_uptime = uptime.min(clock.uptime_before_loss(task).or(uptime));
         let keeps_failing = recovery_time.is_some()
             || failures == Failures::Several
             || matches!(task.status.cause, Some(Cause::GaveUp { .. }));
@@ -103,7 +104,7 @@ impl TaskRecord {
             has_lasted: task.past.was_stable
                 || task.status.was_ready
                 // A task keeps its predecessor until it comes up.
-                || task.predecessor.is_none() && uptime >= Some(service.update_policy().monitor),
+                || task.predecessor.is_none() && confirmed_uptime >= Some(service.update_policy().monitor),
             is_broken: keeps_failing && uptime < recovery_time.max(Some(service.spec.restart.window())),
         }
     }
