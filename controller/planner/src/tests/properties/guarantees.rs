@@ -111,6 +111,18 @@ fn the_guarantees_hold_when_power_fails_just_as_a_replacement_is_up() {
 }
 
 #[test]
+fn the_guarantees_hold_when_power_fails_during_the_monitor_period() {
+    let update = Action::Apply { service: "web", app: App::HealthyOnce, policy: Policy::Default };
+    play(&[(update, 20), (Action::ArmVariants(false), 20), (Action::ColdStart("a"), 400)]);
+}
+
+#[test]
+fn the_guarantees_hold_when_an_update_that_scales_down_is_rolled_back() {
+    let update = (Action::Apply { service: "shard", app: App::MissingImage, policy: Policy::RollbackConfig }, 0);
+    play(&[update, (Action::Service("shard", ServiceAction::Scale(3)), 100), update]);
+}
+
+#[test]
 fn the_guarantees_hold_when_the_replaced_container_was_never_ready() {
     play(&[
         (Action::RemoveStack, 20),

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use roster_controller_core::state::Service;
+use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
     cause::{Cause, StopReason},
     id::{ServiceId, Slot},
@@ -50,15 +50,17 @@ impl Checker<'_> {
         is_allowed && has_variant && is_active && !self.hosts.off.contains(&node.id)
     }
 
-    /// The reasons that exempt a stop from the other rules must follow from what users have asked for.
-    pub(super) fn check_stop_reason(&self, stopped: &Container) {
+    /// The reasons that exempt a stop from the other rules must follow from what users have asked for. `before` is the
+    /// state before the plan, whose rollback may change the number of replicas before or after the stop.
+    pub(super) fn check_stop_reason(&self, stopped: &Container, before: &ClusterState) {
         let (state, service) = (&self.world.state, &self.world.state.services[&stopped.service]);
         let is_true = match (&stopped.slot, stopped.stop.as_ref().map(|(reason, _)| reason)) {
             (_, Some(StopReason::Removed)) => service.removing,
             (Slot::Replica(_), Some(StopReason::ScaledDown)) => {
                 let tasks = state.slots_of(&service.id).filter_map(|slot| state.current_task(&service.id, slot));
                 let remaining = tasks.filter(|task| task.desired != Desired::Stop(StopReason::ScaledDown));
-                service.replicas().is_some_and(|wanted| remaining.count() >= wanted as usize)
+                let wanted = service.replicas().min(before.services[&service.id].replicas());
+                wanted.is_some_and(|wanted| remaining.count() >= wanted as usize)
             }
             (Slot::Node(node), Some(StopReason::Moved | StopReason::ScaledDown)) => {
                 !self.accepts(&state.nodes[node], &service.spec)

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use roster_controller_core::state::{
-    CopyReason, MovePhase,
+    ClusterState, CopyReason, MovePhase,
     command::{Command, Outcome},
     preparation::PreparationFailure,
 };
@@ -68,8 +68,9 @@ impl Simulation {
 
     /// Returns whether anything happened.
     fn round(&mut self) -> bool {
+        let before = self.world.state.clone();
         let mut has_changed = !self.world.plan().is_empty();
-        self.check_stops();
+        self.check_stops(&before);
         has_changed |= self.finish_downloads();
         let moves: Vec<_> = self.world.state.volume_moves.values().filter(|it| it.is_active()).cloned().collect();
         for moved in moves {
@@ -81,7 +82,7 @@ impl Simulation {
                 moved.phase == MovePhase::Copying && group.is_ok_and(|it| it.waits_for(&self.world.clock).is_some());
             if can_copy && !waits && self.world.advance_move(volume, None) == Outcome::Applied {
                 has_changed = true;
-                self.check_stops();
+                self.check_stops(&before);
                 if moved.phase == MovePhase::Switching {
                     self.hosts.data.insert(volume.clone(), moved.to.clone());
                 }
@@ -110,9 +111,9 @@ impl Simulation {
         has_reported
     }
 
-    fn check_stops(&mut self) {
+    fn check_stops(&mut self, before: &ClusterState) {
         for container in self.signal_stops() {
-            self.checker().check_stop_reason(&container);
+            self.checker().check_stop_reason(&container, before);
             self.checker().check_stop(&container);
         }
     }
