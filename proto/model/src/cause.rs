@@ -603,9 +603,9 @@ pub enum StopReason {
     Updated,
     /// Its service or stack was removed.
     Removed,
-    /// Its node is drained, down or removed, and the slot moved to another node.
+    /// Its node is drained, down or removed. The slot moves to another node, unless it is global.
     Moved,
-    /// A user requested a restart.
+    /// A user requested a restart, or a volume operation or a failed update needs one.
     Restarted,
     /// The container whose namespaces it shares has stopped, or is about to.
     Severed,
@@ -619,8 +619,8 @@ impl fmt::Display for StopReason {
             StopReason::ScaledDown => "the service was scaled down",
             StopReason::Updated => "replaced by a newer version",
             StopReason::Removed => "the service was removed",
-            StopReason::Moved => "the slot moved to another node",
-            StopReason::Restarted => "restarted on request",
+            StopReason::Moved => "the replica leaves its node",
+            StopReason::Restarted => "the replica is restarted",
             StopReason::Severed => "the container whose namespaces it shares ended",
             StopReason::Requested => "requested by a user",
         })

@@ -64,6 +64,7 @@ fn stop_reason(stored: &str) -> String {
     match stored {
         "a newer spec takes its place" => StopReason::Updated.to_string(),
         "it was to be restarted" => StopReason::Restarted.to_string(),
+        "the slot moved to another node" => StopReason::Moved.to_string(),
         other => other.to_owned(),
     }
 }

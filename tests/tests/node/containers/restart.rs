@@ -44,7 +44,7 @@ fn a_service_restarts_one_by_one_and_a_replica_alone() {
     let after = pids(&cluster, 4);
     assert!(before.iter().all(|(name, pid)| after[name] != *pid), "{before:?} {after:?}");
     let reasons = cluster.ok(&["ps", "-a", "s"]);
-    assert_eq!(reasons.matches("restarted on request").count(), 4, "{reasons}");
+    assert_eq!(reasons.matches("the replica is restarted").count(), 4, "{reasons}");
     // The spec is the same: an apply has nothing to do.
     let plan = cluster.rctl(&["plan", &cluster.spec(&spec).to_string_lossy()]);
     assert_eq!(plan.code, 0, "{plan:?}");
