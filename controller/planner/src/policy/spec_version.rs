@@ -110,7 +110,7 @@ pub(crate) fn can_keep_version(state: &ClusterState, service: &Service, last: &T
         && restarts()
 }
 
-fn is_server(service: &Service) -> bool {
+pub(crate) fn is_server(service: &Service) -> bool {
     service.is_applied() && !service.spec.is_job() && service.spec.restart.condition != RestartCondition::Never
 }
 

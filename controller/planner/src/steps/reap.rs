@@ -12,7 +12,15 @@ use roster_model::{
     task::Task,
 };
 
-use crate::{HISTORY, draft::Draft, replica::desired_slots::DesiredSlots};
+use crate::{
+    HISTORY,
+    draft::Draft,
+    policy::{
+        spec_version,
+        update::{Update, UpdatePhase},
+    },
+    replica::{desired_slots::DesiredSlots, fallback},
+};
 
 /// How long a finished one-off stays before its automatic removal, so that watchers can see how it exited.
 pub const LINGER: Duration = Duration::from_secs(5);
@@ -29,9 +37,11 @@ pub(crate) fn reconcile(draft: &mut Draft) {
         let is_container = service.container.is_some();
         let all = || draft.state.slots_of(&service.id).cloned().collect();
         let slots = draft.unsteady_slots(&service, &wanted).unwrap_or_else(all);
+        let kept = last_tasks_to_keep(draft, &service, &wanted, &slots);
         let done: Vec<TaskId> = slots
             .iter()
             .flat_map(|slot| superfluous(&draft.state, &service, slot, is_container || wanted.contains(slot)))
+            .filter(|task| !kept.contains(task))
             .collect();
         for task in done {
             if draft.full() {
@@ -46,6 +56,35 @@ pub(crate) fn reconcile(draft: &mut Draft) {
             draft.push(Change::ForgetService { service: service.id.clone() });
         }
     }
+}
+
+/// The last task of each global replica whose node is down or drained during an unfinished update. Without it, the
+/// replica could return with a version that has failed elsewhere, or with the earlier one on migrated data.
+fn last_tasks_to_keep(draft: &mut Draft, service: &Service, wanted: &DesiredSlots, slots: &[Slot]) -> Vec<TaskId> {
+    let is_global_server = service.replicas().is_none() && !service.removing && spec_version::is_server(service);
+    let Some(earlier) = service.rollout.earlier.as_ref().filter(|_| is_global_server) else { return Vec::new() };
+    let can_migrate = fallback::can_migrate(service, &earlier.spec.task, service.task_spec());
+    let mut tasks = Vec::new();
+    for slot in slots.iter().filter(|slot| !wanted.contains(slot)) {
+        if matches!(slot, Slot::Node(node) if draft.state.nodes.contains_key(node))
+            && let Some(last) = draft.state.newest_task(&service.id, slot)
+            && (can_migrate || last.spec_version != service.spec_version)
+        {
+            tasks.push(last.id.clone());
+        }
+    }
+    // Without any other replica, nothing shows that the update is finished.
+    if tasks.is_empty() || wanted.count() == 0 && service.rollout.is_held() {
+        return tasks;
+    }
+    let update = Update::new(&draft.state, service, wanted, &draft.clock);
+    if update.phase >= UpdatePhase::Monitoring {
+        return Vec::new();
+    }
+    if let Some(left) = update.changes_in {
+        draft.wake_in(left);
+    }
+    tasks
 }
 
 /// Removes the finished one-offs that are marked for automatic removal, and the oldest of the others.
