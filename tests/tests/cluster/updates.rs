@@ -229,6 +229,57 @@ fn the_earlier_version_returns_when_the_last_working_replica_is_drained_during_a
 
 #[test]
 #[ignore = "needs root"]
+fn a_global_replica_keeps_its_version_through_a_drain_during_a_failed_update() {
+    let cluster = TestCluster::up(2, 1);
+    let version = |name, program| {
+        let command = format!("sh -c 'echo {name} >>/data/log; exec {program}'");
+        json!({"command": command, "volumes": ["data:/data"], "ports": [], "deploy": {"mode": "global"}})
+    };
+    cluster.apply(&shop(&version("old", "serve")));
+    assert_eq!(apply(&cluster, &version("new", "false"), "--detach").code, 0);
+    until_services_show(&cluster, "update-failed");
+    cluster.ok(&["node", "drain", "h2"]);
+    cluster.ok(&["node", "activate", "h2"]);
+    wait::until("the earlier version to start again", || {
+        let log = cluster.rctl(&["exec", "web.h2", "cat", "/data/log"]);
+        if log.stdout == "old\nold\n" { Ok(()) } else { Err(log) }
+    });
+    cluster.ok(&["rm", "--volumes", "shop"]);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_update_that_crashes_until_its_migration_is_complete_is_kept() {
+    let cluster = TestCluster::up(1, 1);
+    let file = |schema: &str| {
+        let service = |command, mount, restart| {
+            json!({
+                "image": "roster-hello", "init": true, "command": command, "environment": {"SCHEMA": schema},
+                "volumes": [mount], "restart": restart,
+            })
+        };
+        let web = service("sh -c 'test -e /data/$$SCHEMA && exec serve'", "data:/data:ro", "always");
+        let migrate = service("sh -c 'until test -e /data/$$SCHEMA; do sleep 0.1; done'", "data:/data", "no");
+        json!({"name": "shop", "services": {"web": web, "migrate": migrate}, "volumes": {"data": {}}}).to_string()
+    };
+    cluster.apply(&file("."));
+    cluster.ok(&["apply", "--detach", &cluster.spec(&file("next")).to_string_lossy()]);
+    wait::until("several failures", || {
+        let tasks = cluster.tasks();
+        if tasks.iter().any(|task| task["restarts"].as_u64() >= Some(4)) { Ok(()) } else { Err(tasks) }
+    });
+    cluster.ok(&["exec", "--detach", "migrate", "touch", "/data/next"]);
+    wait::until("the new version to run", || {
+        let schema = cluster.rctl(&["exec", "web", "sh", "-c", "ls /data/$SCHEMA"]);
+        if schema.stdout == "/data/next\n" { Ok(()) } else { Err(schema) }
+    });
+    cluster.ok(&["rm", "--volumes", "shop"]);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_version_that_lacks_a_port_of_its_predecessor_fails() {
     let cluster = TestCluster::up(1, 1);
     let file = |metrics_address: &str| {

@@ -28,7 +28,7 @@ pub struct Rollout {
     /// The canary replicas have failed, and are no longer retried. Without `x-canary`, `canary` alone means that.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub canary_failed: bool,
-    /// Why the update is held as failed, if its replicas have gone back to the earlier version.
+    /// Why the update is held as failed, if its replicas have gone back to the earlier version or were removed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<Cause>,
     /// Applying the same file tries the held update again. Not for a hold from before 0.5.0, because that apply must

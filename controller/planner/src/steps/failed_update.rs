@@ -14,7 +14,7 @@ use roster_controller_core::{
 use roster_model::{
     cause::{Cause, StopReason},
     node::{Availability, NodeState},
-    spec::UpdateOrder,
+    spec::{RestartCondition, UpdateOrder},
     task::{Desired, Task, TaskState},
 };
 
@@ -38,6 +38,9 @@ use crate::{
 /// A replica that has run this long without coming up no longer counts as starting here.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// How soon to check again on another service, if it is unknown when that will be available.
+const PEER_CHECK_INTERVAL: Duration = Duration::from_secs(12);
+
 /// Returns the service after any change.
 pub(crate) fn reconcile(draft: &mut Draft, service: &Arc<Service>, wanted: &DesiredSlots) -> Arc<Service> {
     wake_at_readiness_timeout(draft, service);
@@ -48,10 +51,10 @@ pub(crate) fn reconcile(draft: &mut Draft, service: &Arc<Service>, wanted: &Desi
     if !can_hold {
         return Arc::clone(service);
     }
-    let failure = cause_of_outage(draft, service, wanted);
-    let must_hold =
-        failure.is_some() || is_scaled_away(draft, service, wanted) || must_restart_earlier(draft, service, wanted);
+    let failure = cause_of_outage(draft, service, wanted).or_else(|| failure_of_surplus(draft, service, wanted));
+    let must_hold = failure.is_some() || must_restart_earlier(draft, service, wanted);
     if must_hold && !draft.full() {
+        let failure = failure.filter(|_| draft.state.controllers_support(FALLBACK));
         draft.push(Change::HoldUpdate { service: service.id.clone(), failure });
     }
     Arc::clone(draft.state.services.get(&service.id).unwrap_or(service))
@@ -93,7 +96,7 @@ fn cause_of_outage(draft: &mut Draft, service: &Service, wanted: &DesiredSlots) 
     let failures = failing.into_iter().filter_map(|replica| conclusive_failure(state, service, replica, clock));
     let failed = failures.min_by_key(|failed| failed.task.status.state.is_terminal().then_some(failed.age))?;
     match time_left_for_peers(state, service, &failed, clock) {
-        Duration::ZERO => Some(restart::original(&failed.task)),
+        Duration::ZERO => Some(failure_cause(&failed.task)),
         left => {
             if !failed.task.status.state.is_terminal() {
                 draft.wake_in(left);
@@ -130,8 +133,8 @@ fn is_last(state: &ClusterState, service: &Service, task: &Task, clock: &Clock) 
         )
 }
 
-/// A program often fails while its database restarts, whether or not it has `depends_on`. So a failure counts only if the
-/// stack's other services were available throughout. Returns when to check again, or zero if it counts.
+/// A program often fails while its database restarts or is migrated, whether or not it has `depends_on`. So a failure
+/// counts only if the stack's other services were available throughout. Returns when to check again, or zero if it counts.
 fn time_left_for_peers(state: &ClusterState, service: &Service, failed: &TaskRecord, clock: &Clock) -> Duration {
     let status = &failed.task.status;
     let run_time = match (status.started, status.finished) {
@@ -146,13 +149,43 @@ fn time_left_for_peers(state: &ClusterState, service: &Service, failed: &TaskRec
     let since_exit = is_replaced.then_some(failed.age);
     let mut left = Duration::ZERO;
     for peer in state.stack_services(&service.id).filter(|peer| peer.id != service.id && peer.is_applied()) {
-        let slots = DesiredSlots::of(state, peer, clock).slots();
-        let replicas =
-            if peer.stopped || peer.spec.is_job() { Vec::new() } else { Replica::all(state, peer, &slots, clock) };
-        let waits = replicas.iter().filter_map(|replica| time_to_be_available(&replica.serving, run_time, since_exit));
-        left = left.max(waits.min().unwrap_or_default());
+        if peer.stopped || peer.spec.schedule.is_some() {
+            continue;
+        }
+        let replicas = Replica::all(state, peer, &DesiredSlots::of(state, peer, clock).slots(), clock);
+        let tasks = replicas.iter().map(|replica| &replica.serving);
+        let wait = if may_be_migration(state, peer, service, &replicas) {
+            tasks.filter_map(|record| time_to_be_complete(record, run_time)).max()
+        } else if peer.spec.is_job() {
+            None
+        } else {
+            tasks.filter_map(|record| time_to_be_available(record, run_time, since_exit)).min()
+        };
+        left = left.max(wait.unwrap_or_default());
     }
     left
+}
+
+/// Whether the peer is meant to run once, and was applied with the service's update or after it.
+fn may_be_migration(state: &ClusterState, peer: &Service, service: &Service, replicas: &[Replica]) -> bool {
+    let runs_once = peer.spec.is_job()
+        || peer.spec.restart.condition == RestartCondition::Never
+        || state.runs_to_completion(&peer.id);
+    let mut listeners = replicas.iter().filter_map(|replica| replica.serving.task.status.listeners.as_ref());
+    runs_once && peer.spec_version >= service.spec_version && !listeners.any(|listeners| listeners.any)
+}
+
+/// How soon the task will have been complete for `time`. `None`: it is not on its way there.
+fn time_to_be_complete(record: &TaskRecord, time: Duration) -> Option<Duration> {
+    match record.condition {
+        ReplicaCondition::Completed => Some(time.saturating_sub(record.age)),
+        ReplicaCondition::Starting if record.task.node.is_none() => None,
+        ReplicaCondition::Starting
+        | ReplicaCondition::Stopping
+        | ReplicaCondition::Monitored { .. }
+        | ReplicaCondition::Stable => Some(PEER_CHECK_INTERVAL),
+        _ => None,
+    }
 }
 
 /// How soon the task will have been up for `uptime`. `None`: it is not on its way there. `since_exit` is the age of
@@ -160,10 +193,10 @@ fn time_left_for_peers(state: &ClusterState, service: &Service, failed: &TaskRec
 fn time_to_be_available(record: &TaskRecord, uptime: Duration, since_exit: Option<Duration>) -> Option<Duration> {
     match record.condition {
         // Its condition at the time of the failure is no longer known.
-        _ if since_exit.is_some_and(|since_exit| record.age <= since_exit) => Some(STALL_TIMEOUT / 10),
+        _ if since_exit.is_some_and(|since_exit| record.age <= since_exit) => Some(PEER_CHECK_INTERVAL),
         ReplicaCondition::Stable | ReplicaCondition::Monitored { .. } => Some(uptime.saturating_sub(record.age)),
         ReplicaCondition::Starting | ReplicaCondition::Stopping if record.task.node.is_some() => {
-            Some(STALL_TIMEOUT / 10)
+            Some(PEER_CHECK_INTERVAL)
         }
         _ => None,
     }
@@ -188,20 +221,29 @@ fn is_too_many(service: &Service, failing: usize, wanted: &DesiredSlots) -> bool
     !service.update_policy().tolerates(failing.try_into().unwrap_or(u32::MAX), wanted.count())
 }
 
-/// Whether the failing slots are all surplus, while others have yet to be updated.
-fn is_scaled_away(Draft { state, clock, .. }: &Draft, service: &Service, wanted: &DesiredSlots) -> bool {
+/// The update's failure, if the failing slots are all surplus while others have yet to be updated.
+fn failure_of_surplus(Draft { state, clock, .. }: &Draft, service: &Service, wanted: &DesiredSlots) -> Option<Cause> {
     if wanted.are_filled(&state.tasks_now(&service.id)) {
-        return false;
+        return None;
     }
     let surplus: Vec<_> = state.slots_of(&service.id).filter(|slot| !wanted.contains(slot)).cloned().collect();
-    let surplus = Replica::all(state, service, &surplus, clock);
-    let failing = surplus.iter().filter(|replica| fails_in(service, replica) == Some(Duration::ZERO)).count();
-    if !is_too_many(service, failing, wanted) {
-        return false;
+    let mut failing = Replica::all(state, service, &surplus, clock);
+    failing.retain(|replica| fails_in(service, replica) == Some(Duration::ZERO));
+    if !is_too_many(service, failing.len(), wanted) {
+        return None;
     }
     let update = Update::new(state, service, wanted, clock);
-    update.phase != UpdatePhase::Failed
-        && update.replicas.iter().any(|replica| !is_begun(state, service, &replica.newest.task))
+    let would_continue = update.phase != UpdatePhase::Failed
+        && update.replicas.iter().any(|replica| !is_begun(state, service, &replica.newest.task));
+    let replica = failing.first().filter(|_| would_continue)?;
+    Some(failure_cause(replica.failure.as_ref().unwrap_or(&replica.newest.task)))
+}
+
+fn failure_cause(task: &Task) -> Cause {
+    match task.status.cause {
+        None if !task.status.state.is_terminal() => Cause::NotReady { reason: "it did not come up in time".to_owned() },
+        _ => restart::original(task),
+    }
 }
 
 /// Whether a task that worked beside its failing start-first replacement has exited or must leave its node.
