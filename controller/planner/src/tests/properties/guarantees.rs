@@ -138,6 +138,23 @@ fn the_guarantees_hold_when_a_service_is_removed_and_created_during_a_partition(
 }
 
 #[test]
+fn the_guarantees_hold_when_a_removal_is_undone_during_a_partition() {
+    play(&[
+        (Action::Node("b", NodeAction::Partition), 0),
+        (Action::RemoveStack, 0),
+        (Action::Apply { service: "web", app: App::Works, policy: Policy::Default }, 0),
+        (Action::ArmVariants(false), 0),
+        (Action::Node("a", NodeAction::Set(Availability::Drain)), 20),
+    ]);
+}
+
+#[test]
+fn the_guarantees_hold_when_an_update_is_retried_without_the_replica_that_failed() {
+    let update = (Action::Apply { service: "exporter", app: App::NeverStarts, policy: Policy::StartFirst }, 0);
+    play(&[update, (Action::Node("a", NodeAction::Set(Availability::Drain)), 20), update]);
+}
+
+#[test]
 fn the_guarantees_hold_when_a_fallback_fits_only_one_node() {
     play(&[
         (Action::Node("a", NodeAction::Set(Availability::Pause)), 0),

@@ -144,6 +144,13 @@ impl Checker<'_> {
             || crashes().filter(|version| *version != service.spec_version).count() >= 2
     }
 
+    /// Whether the container's replica is a global one that has left its node, and is therefore not retried.
+    fn is_absent(&self, container: &Container) -> bool {
+        let (state, Slot::Node(node)) = (&self.world.state, &container.slot) else { return false };
+        state.nodes.get(node).is_some_and(|node| !self.accepts(node, self.spec(&container.service)))
+            && state.tasks_in(&container.service, &container.slot).all(|task| task.status.state.is_terminal())
+    }
+
     /// Roster has stopped a container that served, for the latest version.
     fn check_update_step(&self, stopped: &Container) {
         let service = &self.world.state.services[&stopped.service];
@@ -214,7 +221,8 @@ impl Checker<'_> {
 
     /// A failed update has not left the service without a replica for minutes, if its earlier version could run.
     fn check_fallback(&self, service: &Service) {
-        let replicas = self.hosts.replicas(&service.id);
+        let mut replicas = self.hosts.replicas(&service.id);
+        replicas.retain(|_, runs| !self.is_absent(runs[0]));
         let is_stuck = |runs: &Vec<&Container>| {
             let Some(index) = runs.iter().rposition(|run| run.version != service.spec_version) else { return false };
             let (earlier, failed) = (runs[index], &runs[index + 1..]);
@@ -246,6 +254,7 @@ impl Checker<'_> {
         let never_works = |it: &&Container| it.version == new.version && it.has_crashed() && it.app != App::ExitsLate;
         let keeps_failing = |runs: &Vec<&Container>| {
             !runs.iter().any(|it| it.answers())
+                && !self.is_absent(runs[0])
                 && !self.will_not_recover(runs)
                 && runs.iter().rev().take(2).any(never_works)
                 && runs[runs.len() - 1].stop.is_none()

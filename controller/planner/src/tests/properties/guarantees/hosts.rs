@@ -102,7 +102,7 @@ pub(super) struct Container {
     pub(super) awaited: Option<AwaitedListeners>,
     /// It keeps running, but its host is partitioned from the others. `exit` is what they observe.
     pub(super) is_isolated: bool,
-    /// Its service has been removed. A later service of the same name is no update of that one.
+    /// Its replica has been removed. A later replica of the same name is no update of that one.
     pub(super) is_orphaned: bool,
     pub(super) local_restarts: Option<Box<LocalRestarts>>,
     /// Why it was told to stop, and at what age.

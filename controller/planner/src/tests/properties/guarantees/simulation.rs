@@ -94,7 +94,7 @@ impl Simulation {
         };
         self.hosts.containers.retain(|it| it.exit.is_none() || it.is_isolated || exists(it));
         for container in &mut self.hosts.containers {
-            container.is_orphaned |= !state.services.contains_key(&container.service);
+            container.is_orphaned |= state.newest_task(&container.service, &container.slot).is_none();
         }
         self.run_agents() || has_changed
     }
