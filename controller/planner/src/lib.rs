@@ -62,7 +62,7 @@ pub use self::{
     },
     locality::placement::eligible_nodes,
     policy::{revert::Revert, volume_group::VolumeGroup},
-    replica::record::task_condition,
+    replica::{desired_slots::current_slots, record::task_condition},
     scheduler::container::node_for,
     status::{
         assessment::never_up,

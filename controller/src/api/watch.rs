@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use roster_controller_core::state::{ClusterState, Service};
-use roster_controller_planner::{Clock, ServiceViews, task_condition};
+use roster_controller_planner::{Clock, ServiceViews, current_slots, task_condition};
 use roster_model::{collect::CollectBTree, id::Version, spec::docker_api::Access, task::Task};
 use roster_proto::wire;
 use tokio::sync::mpsc;
@@ -125,7 +125,7 @@ pub(super) fn current_tasks<'a>(
         selection.has_service(&service.id) && (!is_hidden || selection.single_service().is_some())
     };
     let services = state.services.values().filter(is_listed).map(|service| &service.id);
-    let slots = services.flat_map(|id| state.slots_of(id).map(move |slot| (id, slot)));
+    let slots = services.flat_map(|id| current_slots(state, id).map(move |slot| (id, slot)));
     let tasks = slots.flat_map(|(id, slot)| {
         let current = state.current_task(id, slot).map(|task| &task.id);
         let runs = |task: &&Arc<Task>| task.node.is_some() && !task.status.state.is_terminal();

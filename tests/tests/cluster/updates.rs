@@ -224,6 +224,12 @@ fn the_earlier_version_returns_when_the_last_working_replica_is_drained_during_a
     cluster.ok(&["node", "drain", &working_host]);
     outside(&cluster, &HOSTS);
     until_services_show(&cluster, "the new version failed: unhealthy");
+
+    // The drained replica is neither listed nor awaited.
+    cluster.ok(&["stop", "web"]);
+    let started = cluster.rctl(&["start", "--timeout=30s", "web"]);
+    assert!(started.stderr.contains("the update has failed, and the earlier version runs"), "{started:?}");
+    assert_eq!(cluster.tasks().len(), 1);
     cluster.down();
 }
 

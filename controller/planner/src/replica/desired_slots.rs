@@ -87,6 +87,19 @@ impl DesiredSlots {
     }
 }
 
+/// The slots that users see. That excludes a global replica that has left its node, and whose last task only records
+/// its version.
+pub fn current_slots<'a>(state: &'a ClusterState, id: &ServiceId) -> impl Iterator<Item = &'a Slot> + use<'a> {
+    let service = state.services.get(id);
+    state.slots_of(id).filter(move |slot| match (service, slot) {
+        (Some(service), Slot::Node(node)) => {
+            state.tasks_in(&service.id, slot).any(|task| !task.status.state.is_terminal())
+                || wants_global(state, service, node)
+        }
+        _ => true,
+    })
+}
+
 fn number(slot: &Slot) -> Option<u32> {
     match slot {
         Slot::Replica(number) => Some(*number),

@@ -17,7 +17,10 @@ use crate::{
     clock::Clock,
     draft::Draft,
     policy::update::{Update, UpdatePhase},
-    replica::{desired_slots::DesiredSlots, fallback, restart},
+    replica::{
+        desired_slots::{DesiredSlots, current_slots},
+        fallback, restart,
+    },
     steps::{
         cron, drain, removal,
         rollout::{self, Decision},
@@ -207,5 +210,5 @@ fn is_finished(cluster: &ClusterState, service: &Service, task: &Task) -> bool {
 
 /// The current task of each slot of the service, in slot order.
 pub fn current_tasks<'a>(state: &'a ClusterState, service: &ServiceId) -> Vec<&'a Arc<Task>> {
-    state.slots_of(service).filter_map(|slot| state.current_task(service, slot)).collect()
+    current_slots(state, service).filter_map(|slot| state.current_task(service, slot)).collect()
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use roster_controller_core::state::ClusterState;
+use roster_controller_planner::current_tasks;
 use roster_model::{
     id::{ServiceId, TaskId},
     task::{Desired, Task, TaskState},
@@ -86,7 +87,7 @@ fn first(state: &ClusterState, selection: &Selection) -> Result<Found, TargetErr
         given: String::new(),
         hint: "; `rctl services` lists what there is".to_owned(),
     })?;
-    let current: Vec<_> = state.slots_of(&service).filter_map(|slot| state.current_task(&service, slot)).collect();
+    let current = current_tasks(state, &service);
     let mut tasks: Vec<String> = current.iter().take(LISTED).map(|task| described(task)).collect();
     if current.len() > LISTED {
         tasks.push(format!("and {} more", current.len() - LISTED));
