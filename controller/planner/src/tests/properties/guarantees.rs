@@ -155,6 +155,12 @@ fn the_guarantees_hold_when_an_update_is_retried_without_the_replica_that_failed
 }
 
 #[test]
+fn the_guarantees_hold_when_an_update_is_retried_while_its_other_replicas_are_lost() {
+    let update = (Action::Apply { service: "web", app: App::NeverStarts, policy: Policy::Default }, 200);
+    play(&[(Action::ArmVariants(false), 0), (Action::ColdStart("c"), 100), update, update]);
+}
+
+#[test]
 fn the_guarantees_hold_when_a_fallback_fits_only_one_node() {
     play(&[
         (Action::Node("a", NodeAction::Set(Availability::Pause)), 0),

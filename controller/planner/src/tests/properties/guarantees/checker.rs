@@ -252,11 +252,14 @@ impl Checker<'_> {
         };
         let last = own[own.len() - 1];
         let never_works = |it: &&Container| it.version == new.version && it.has_crashed() && it.app != App::ExitsLate;
+        // A user who ends a hold asks for a new attempt, which is judged by its own failures.
+        let is_held = self.world.state.services[service].is_held_as_failed();
+        let fails_this_attempt = |run: &&Container| never_works(run) && (is_held || !run.was_held);
         let keeps_failing = |runs: &Vec<&Container>| {
             !runs.iter().any(|it| it.answers())
                 && !self.is_absent(runs[0])
                 && !self.will_not_recover(runs)
-                && runs.iter().rev().take(2).any(never_works)
+                && runs.iter().rev().take(2).any(fails_this_attempt)
                 && runs[runs.len() - 1].stop.is_none()
         };
         let has_failed = spec.update.failure_action == FailureAction::Pause
@@ -269,7 +272,7 @@ impl Checker<'_> {
         let is_instant = replicas
             .values()
             .flatten()
-            .filter(|it| never_works(it))
+            .filter(|it| fails_this_attempt(it))
             .all(|it| self.world.state.tasks.get(&it.task).is_some_and(|task| task.created >= self.world.now));
         let is_latest = new.version == self.world.state.services[service].spec_version;
         let spreads = !new.is_job && is_latest && has_failed && !is_instant && !was_reached && last.image != new.image;

@@ -104,6 +104,8 @@ pub(super) struct Container {
     pub(super) is_isolated: bool,
     /// Its replica has been removed. A later replica of the same name is no update of that one.
     pub(super) is_orphaned: bool,
+    /// Its service's update has been held as failed since it exited.
+    pub(super) was_held: bool,
     pub(super) local_restarts: Option<Box<LocalRestarts>>,
     /// Why it was told to stop, and at what age.
     pub(super) stop: Option<(StopReason, u64)>,

@@ -95,6 +95,8 @@ impl Simulation {
         self.hosts.containers.retain(|it| it.exit.is_none() || it.is_isolated || exists(it));
         for container in &mut self.hosts.containers {
             container.is_orphaned |= state.newest_task(&container.service, &container.slot).is_none();
+            container.was_held |= container.exit.is_some()
+                && state.services.get(&container.service).is_some_and(|service| service.is_held_as_failed());
         }
         self.run_agents() || has_changed
     }
@@ -195,6 +197,7 @@ impl Simulation {
             awaited: set.tasks[&task.id].awaited_listeners.clone(),
             is_isolated: false,
             is_orphaned: false,
+            was_held: false,
             local_restarts: None,
             stop: if let Desired::Stop(reason) = &task.desired { Some((reason.clone(), 0)) } else { None },
             exit: None,
