@@ -149,7 +149,8 @@ fn why_explains_actual_and_planned_placement() {
     assert!(node.contains("picky/s  h3 does not meet node.labels.disk == ssd"), "{node}");
     cluster.ok(&["node", "pause", "h3"]);
     assert!(cluster.ok(&["why", "h3"]).contains("rctl node activate h3"));
-    assert_eq!(cluster.rctl(&["why", "h9"]).code, 1);
+    // A short name such as "h9" can be the prefix of a random task ID.
+    assert_eq!(cluster.rctl(&["why", "no-such-host"]).code, 1);
 
     // A file that is not applied yet. The query has no side effects.
     let file = cluster.spec(&sleepers("new", "replicas: 3, placement: {max_replicas_per_node: 1}"));
