@@ -92,7 +92,10 @@ impl TaskRecord {
         let (failures, age) = (Failures::before(task), clock.since_transition(task));
         let recovery_time = history::recovery_time(state, service, task, clock);
         let uptime = if task.status.has_come_up() { Some(age) } else { clock.up_for(task) };
-        let confirmed_uptime = uptime.min(clock.uptime_before_loss(task).or(uptime));
+        let confirmed_uptime = match clock.uptime_before_loss(task) {
+            Some(limit) => uptime.map(|uptime| uptime.min(limit)),
+            None => uptime,
+        };
         let keeps_failing = recovery_time.is_some()
             || failures == Failures::Several
             || matches!(task.status.cause, Some(Cause::GaveUp { .. }));

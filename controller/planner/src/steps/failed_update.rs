@@ -54,7 +54,8 @@ pub(crate) fn reconcile(draft: &mut Draft, service: &Arc<Service>, wanted: &Desi
     let failure = cause_of_outage(draft, service, wanted).or_else(|| failure_of_surplus(draft, service, wanted));
     let must_hold = failure.is_some() || must_restart_earlier(draft, service, wanted);
     if must_hold && !draft.full() {
-        let failure = failure.filter(|_| draft.state.controllers_support(FALLBACK));
+        // An older controller would not store the cause, and its state would diverge.
+        let failure = if draft.state.controllers_support(FALLBACK) { failure } else { None };
         draft.push(Change::HoldUpdate { service: service.id.clone(), failure });
     }
     Arc::clone(draft.state.services.get(&service.id).unwrap_or(service))
@@ -109,7 +110,8 @@ fn cause_of_outage(draft: &mut Draft, service: &Service, wanted: &DesiredSlots) 
 /// The replica's last failure, if it justifies going back. One crash may be an accident, so it takes a second unless
 /// none follows. The next attempt may already be waiting or starting, if another replica was up until now.
 fn conclusive_failure(state: &ClusterState, service: &Service, replica: &Replica, clock: &Clock) -> Option<TaskRecord> {
-    let (failed, newest) = (TaskRecord::new(state, service, replica.failure.as_ref()?, clock), &replica.newest.task);
+    let failed = TaskRecord::new(state, service, replica.failure.as_ref()?, clock);
+    let newest = &replica.newest.task;
     let failed_its_healthcheck = matches!(failed.task.status.cause, Some(Cause::Unhealthy { .. }));
     let has_exited = failed.task.status.state.is_terminal();
 
@@ -235,7 +237,10 @@ fn failure_of_surplus(Draft { state, clock, .. }: &Draft, service: &Service, wan
     let update = Update::new(state, service, wanted, clock);
     let would_continue = update.phase != UpdatePhase::Failed
         && update.replicas.iter().any(|replica| !is_begun(state, service, &replica.newest.task));
-    let replica = failing.first().filter(|_| would_continue)?;
+    if !would_continue {
+        return None;
+    }
+    let replica = failing.first()?;
     Some(failure_cause(replica.failure.as_ref().unwrap_or(&replica.newest.task)))
 }
 

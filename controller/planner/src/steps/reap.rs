@@ -62,7 +62,10 @@ pub(crate) fn reconcile(draft: &mut Draft) {
 /// replica could return with a version that has failed elsewhere, or with the earlier one on migrated data.
 fn last_tasks_to_keep(draft: &mut Draft, service: &Service, wanted: &DesiredSlots, slots: &[Slot]) -> Vec<TaskId> {
     let is_global_server = service.replicas().is_none() && !service.removing && spec_version::is_server(service);
-    let Some(earlier) = service.rollout.earlier.as_ref().filter(|_| is_global_server) else { return Vec::new() };
+    if !is_global_server {
+        return Vec::new();
+    }
+    let Some(earlier) = &service.rollout.earlier else { return Vec::new() };
     let can_migrate = fallback::can_migrate(service, &earlier.spec.task, service.task_spec());
     let mut tasks = Vec::new();
     for slot in slots.iter().filter(|slot| !wanted.contains(slot)) {

@@ -272,7 +272,7 @@ impl Checker<'_> {
         let is_instant = replicas
             .values()
             .flatten()
-            .filter(|it| fails_this_attempt(it))
+            .filter(|run| fails_this_attempt(run))
             .all(|it| self.world.state.tasks.get(&it.task).is_some_and(|task| task.created >= self.world.now));
         let is_latest = new.version == self.world.state.services[service].spec_version;
         let spreads = !new.is_job && is_latest && has_failed && !is_instant && !was_reached && last.image != new.image;
