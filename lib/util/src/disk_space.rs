@@ -2,7 +2,10 @@
 
 use std::{io, path::Path};
 
-use nix::sys::statvfs::statvfs;
+use nix::sys::{
+    statfs::{EXT4_SUPER_MAGIC, statfs},
+    statvfs::statvfs,
+};
 
 /// One twentieth of the disk is kept free of such data.
 const FREE_SHARE: u64 = 20;
@@ -53,12 +56,16 @@ pub struct Available {
     pub inodes: Option<u64>,
 }
 
-/// Includes the blocks reserved for root, with which the daemons still work on a disk that df(1) shows as full.
+/// Includes ext4's reserve for root, with which the daemons still work on a disk that df(1) shows as full.
 pub fn available_to_root(dir: &Path) -> io::Result<Available> {
     /// ext4 reports up to this many blocks as free that not even root can use.
     const METADATA_RESERVE: u64 = 4096;
     let disk = statvfs(dir)?;
-    let blocks = disk.blocks_available().max(disk.blocks_free().saturating_sub(METADATA_RESERVE));
+    let mut blocks = disk.blocks_available();
+    // On other file systems, the remaining free blocks are not root's: btrfs counts its unused metadata space there.
+    if statfs(dir)?.filesystem_type() == EXT4_SUPER_MAGIC {
+        blocks = blocks.max(disk.blocks_free().saturating_sub(METADATA_RESERVE));
+    }
     Ok(Available { bytes: blocks * disk.fragment_size(), inodes: (disk.files() > 0).then(|| disk.files_free()) })
 }
 
