@@ -3,7 +3,8 @@
 //! The file is below `/run` by default, so it can be written when the disk is full, and a reboot removes it.
 
 use std::{
-    fs, io,
+    fs,
+    io::{self, Write},
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     time::Duration,
@@ -47,7 +48,8 @@ impl ExitReason {
 
     fn report(&self, result: io::Result<()>) {
         if let Some(error) = result.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
-            eprintln!("cannot update {}: {error}", self.0.display());
+            // `eprintln!` would panic if standard error is a file on a full disk.
+            _ = writeln!(io::stderr(), "cannot update {}: {error}", self.0.display());
         }
     }
 }
