@@ -54,19 +54,20 @@ impl Build {
         Ok(Some(Cache { dir, is_exclusive: *sharing != Sharing::Shared, permissions }))
     }
 
-    /// Creates the cache if it is missing, or if a `--no-cache` build uses it for the first time. `new` is an unused path
+    /// Creates the cache if it is missing, or if this is its first `no_cache` step in the build. `new` is an unused path
     /// that is removed with the build. The cache counts as in use while the result is held.
     pub(super) async fn prepare_cache(
         &self,
         cache: &Cache,
         mount: &RunMount,
         new: &Path,
+        no_cache: bool,
     ) -> Result<Arc<()>, BuildError> {
         let cannot = &BuildError::file("mount", &mount.target);
         let Cache { dir, permissions: (mode, uid, gid), .. } = cache;
         let mut emptied = self.emptied_caches.lock().await;
         let user = self.builder.cache_users.get(dir);
-        let starts_again = self.order.no_cache && emptied.insert(dir.clone());
+        let starts_again = no_cache && emptied.insert(dir.clone());
         if starts_again || !dir.is_dir() {
             match mount.from {
                 Some(_) => _ = self.bound(&RunMount { read_only: false, ..mount.clone() }, new).await?,

@@ -55,6 +55,7 @@ impl Build {
         &self,
         step: &CopyStep,
         below: &[BuiltLayer],
+        no_cache: bool,
     ) -> Result<(Option<BuiltLayer>, bool), BuildError> {
         let (mut addresses, mut paths, mut repositories) = (Vec::new(), Vec::new(), Vec::new());
         let checksum = step.checksum.as_deref();
@@ -97,7 +98,7 @@ impl Build {
             key = json!(["archive", key]);
         }
         let key = self.key(key, below);
-        if let Some(known) = self.known(key) {
+        if let Some(known) = self.known(key, no_cache) {
             return Ok((Some(known), true));
         }
         let mut trees = Vec::new();
@@ -144,6 +145,7 @@ impl Build {
         path: &str,
         user: &str,
         below: &[BuiltLayer],
+        no_cache: bool,
     ) -> Result<(Option<BuiltLayer>, bool), BuildError> {
         if path == "/" {
             return Ok((None, true));
@@ -154,7 +156,7 @@ impl Build {
         }
         let (path, user) = (PathBuf::from(path), user.to_owned());
         let key = json!(["directory", path, user]);
-        self.layer(key, below, work, move |to, _| {
+        self.layer(key, below, no_cache, work, move |to, _| {
             let owner = if user.is_empty() { Owner { uid: 0, gid: 0 } } else { find_owner(to, &user)? };
             to.directory(&path, owner).map(drop).map_err(BuildError::file("create", path.display()))
         })
@@ -166,11 +168,12 @@ impl Build {
         &self,
         key: serde_json::Value,
         below: &[BuiltLayer],
+        no_cache: bool,
         work: PathBuf,
         change: impl FnOnce(&Tree, &Path) -> Result<(), BuildError> + Send + 'static,
     ) -> Result<(Option<BuiltLayer>, bool), BuildError> {
         let key = self.key(key, below);
-        match self.known(key) {
+        match self.known(key, no_cache) {
             Some(known) => Ok((Some(known), true)),
             None => self.write(key, below, work, change).await,
         }
@@ -208,8 +211,8 @@ impl Build {
         Digest::of(json!([step, below, self.epoch]).to_string().as_bytes())
     }
 
-    pub(super) fn known(&self, key: Digest) -> Option<BuiltLayer> {
-        if self.order.no_cache { None } else { self.building.known_layer(key) }
+    pub(super) fn known(&self, key: Digest, no_cache: bool) -> Option<BuiltLayer> {
+        if no_cache { None } else { self.building.known_layer(key) }
     }
 
     pub(super) async fn adopt(

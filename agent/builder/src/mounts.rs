@@ -50,6 +50,7 @@ impl Build {
         step: &RunStep,
         below: &[BuiltLayer],
         id: u32,
+        no_cache: bool,
     ) -> Result<(Option<BuiltLayer>, bool), BuildError> {
         let mut contents = Vec::new();
         for mount in step.mounts.iter().filter(|mount| mount.kind == MountKind::Bind || mount.from.is_some()) {
@@ -60,7 +61,7 @@ impl Build {
             Some(surroundings) => json!(["run", step, contents, surroundings]),
         };
         let key = self.key(step_key, below);
-        if let Some(known) = self.known(key) {
+        if let Some(known) = self.known(key, no_cache) {
             return Ok((Some(known), true));
         }
         let cannot = BuildError::io("prepare the step");
@@ -98,7 +99,7 @@ impl Build {
             order.places.push(Place::Host { source, target: target.clone(), read_only: true });
         }
         for (number, mount) in step.mounts.iter().enumerate() {
-            self.mount(mount, number, &mut order, &mut held, &work).await?;
+            self.mount(mount, number, &mut order, &mut held, &work, no_cache).await?;
         }
         let layers: Vec<PathBuf> = below.iter().map(|layer| self.building.path(layer)).collect();
         let upper = work.join("upper");
@@ -130,6 +131,7 @@ impl Build {
         order: &mut Order,
         held: &mut Held,
         work: &Path,
+        no_cache: bool,
     ) -> Result<(), BuildError> {
         let cannot = &BuildError::file("mount", &mount.target);
         let target = mount.target.clone();
@@ -141,7 +143,8 @@ impl Build {
             }
             MountKind::Cache { .. } => {
                 if let Some(cache) = self.cache(mount).await? {
-                    held.caches.push(self.prepare_cache(&cache, mount, &work.join(format!("cache-{number}"))).await?);
+                    let new = work.join(format!("cache-{number}"));
+                    held.caches.push(self.prepare_cache(&cache, mount, &new, no_cache).await?);
                     order.places.push(Place::Host { source: cache.dir, target, read_only: mount.read_only });
                 }
             }

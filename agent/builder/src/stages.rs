@@ -212,7 +212,7 @@ impl Build {
         let written: Vec<&Value> = stage.history().filter_map(|entry| entry.get("created_by")).collect();
         let key = Digest::of(json!(["image", chains, settings, written, self.epoch]).to_string().as_bytes());
         // Reuse the earlier image rather than create one that differs only in its creation date.
-        if !self.order.no_cache
+        if (!self.order.no_cache || !self.order.no_cache_filter.is_empty())
             && let Some(id) = self.building.known_content(key)
             && self.building.name_again(id, names.clone()).await?
         {
@@ -287,7 +287,7 @@ impl Build {
                 self.send_event(Event::Begun(begun)).await;
                 let since = Instant::now();
                 let at_step = |error| Failure { line: step.line, last_line: step.end, id, error };
-                let (layer, cached) = self.step(step, &layers, id).await.map_err(at_step)?;
+                let (layer, cached) = self.step(step, &layers, id, self.skips_cache(index)).await.map_err(at_step)?;
                 made = layer;
                 let millis = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
                 self.send_event(Event::Ended(wire::BuildStepEnd { id, cached, millis })).await;
@@ -299,13 +299,24 @@ impl Build {
         Ok(Arc::new(Stage { layers, config: base.config.clone(), state: plan.state, history, base: base.base.clone() }))
     }
 
+    fn skips_cache(&self, stage: usize) -> bool {
+        let (filter, name) = (&self.order.no_cache_filter, self.graph.name(stage));
+        self.order.no_cache && (filter.is_empty() || filter.iter().any(|listed| listed.eq_ignore_ascii_case(&name)))
+    }
+
     /// Runs a step. Returns its layer, if it creates one, and whether it was cached.
-    async fn step(&self, step: &Step, below: &[BuiltLayer], id: u32) -> Result<(Option<BuiltLayer>, bool), BuildError> {
+    async fn step(
+        &self,
+        step: &Step,
+        below: &[BuiltLayer],
+        id: u32,
+        no_cache: bool,
+    ) -> Result<(Option<BuiltLayer>, bool), BuildError> {
         match &step.action {
             Action::None => Ok((None, true)),
-            Action::Run(run) => self.run(run, below, id).await,
-            Action::Copy(copy) => self.copy(copy, below).await,
-            Action::Workdir { path, user } => self.make_directory(path, user, below).await,
+            Action::Run(run) => self.run(run, below, id, no_cache).await,
+            Action::Copy(copy) => self.copy(copy, below, no_cache).await,
+            Action::Workdir { path, user } => self.make_directory(path, user, below, no_cache).await,
         }
     }
 

@@ -174,6 +174,7 @@ fn recipe(args: &Build, directory: &Path) -> Result<BuildSpec, Error> {
         args: variables("--build-arg", &args.args)?,
         labels: variables("--label", &args.labels)?,
         no_cache: args.no_cache,
+        no_cache_filter: Vec::new(),
         pull: args.pull,
         platform: args.platform.clone().unwrap_or_default(),
         secrets: args.secrets.iter().map(|secret| self::secret(secret)).collect::<Result<_, _>>()?,

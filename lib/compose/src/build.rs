@@ -93,6 +93,7 @@ pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Option<Bui
         args: fields.get("args").map(|node| arguments(context, node)).unwrap_or_default(),
         labels: labels(context, &fields),
         no_cache: switch(context, "no_cache"),
+        no_cache_filter: no_cache_filter(context, &fields).unwrap_or_default(),
         pull: switch(context, "pull"),
         platform: platforms.into_iter().next().unwrap_or_default(),
         ssh: ssh(context, &fields),
@@ -113,6 +114,15 @@ fn place(context: &mut Context<'_>, node: &Node, text: &str) -> Option<Place> {
             context.not_supported(node.span, &message, "use a directory, or a git repository URL that ends in .git");
             None
         }
+    }
+}
+
+fn no_cache_filter(context: &mut Context<'_>, fields: &Fields<'_>) -> Option<Vec<String>> {
+    const KEY: &str = "no_cache_filter";
+    let node = fields.filled(KEY)?;
+    match &node.value {
+        Value::Sequence(_) => context.texts(node, KEY),
+        _ => Some(vec![context.text_or_list(node, KEY)?.to_owned()]),
     }
 }
 

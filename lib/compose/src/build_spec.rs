@@ -45,6 +45,8 @@ pub struct BuildSpec {
     pub args: BTreeMap<String, String>,
     pub labels: BTreeMap<String, String>,
     pub no_cache: bool,
+    /// The stages that are built without the cache, even without `no_cache`.
+    pub no_cache_filter: Vec<String>,
     pub pull: bool,
     pub platform: String,
     pub secrets: BTreeMap<String, Vec<u8>>,

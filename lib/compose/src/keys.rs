@@ -47,6 +47,7 @@ pub(super) const BUILD: Section = Section {
         "tags",
         "target",
         "no_cache",
+        "no_cache_filter",
         "pull",
         "platforms",
         "ssh",

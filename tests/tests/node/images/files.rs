@@ -141,3 +141,27 @@ fn a_heredoc_script_runs_where_the_run_directory_is_noexec() {
     assert!(output.code == 0 && output.stderr.contains("  42\n"), "{output:?}");
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn no_cache_filter_rebuilds_only_its_stages() {
+    let cluster = Cluster::start();
+    let dockerfile = "FROM roster-hello AS base\nRUN cat /proc/sys/kernel/random/uuid > /base\n\
+                      FROM base AS app\nRUN cat /proc/sys/kernel/random/uuid > /app\n";
+    let context = directory_with(&[("Dockerfile", dockerfile)]);
+    let deploy = |keys: &str| {
+        cluster.apply(&format!(
+            "name: shop\nservices:\n  web: {{build: {{context: '{}', {keys}}}, network_mode: none, init: true, \
+             command: sleep inf, deploy: {{update_config: {{monitor: 0s}}}}}}\n",
+            context.path().display()
+        ));
+        ["/base", "/app"].map(|file| cluster.ok(&["exec", "web", "cat", file]))
+    };
+    let first = deploy("no_cache_filter: []");
+    assert_eq!(deploy("no_cache_filter: [other]"), first);
+    let [base, app] = deploy("no_cache_filter: App");
+    assert_eq!(base, first[0]);
+    assert_ne!(app, first[1]);
+    assert_ne!(deploy("no_cache_filter: [app], no_cache: true")[0], base);
+    cluster.down();
+}
