@@ -19,6 +19,8 @@ pub fn init(filter: &str, format: LogFormat) -> Result<(), ParseError> {
     let filter = EnvFilter::try_new(filter)?;
     let builder =
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr).with_ansi(stderr().is_terminal());
+    // The subscriber would report a failed write with `eprintln!`, which panics if the log is on a full disk.
+    let builder = builder.log_internal_errors(false);
     // Fails only if a subscriber is already set, as in tests that start several agents.
     _ = match format {
         LogFormat::Human => builder.try_init(),

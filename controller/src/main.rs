@@ -1,6 +1,7 @@
 //! The controller's process: arguments, log, signals, exit code. Everything else is in the library.
 
 use std::{
+    io::Write,
     os::unix::net::UnixStream,
     path::{Path, PathBuf},
     process::ExitCode,
@@ -51,7 +52,8 @@ fn main() -> ExitCode {
         Err(error) => {
             let reason = error::chain(&error);
             record_exit(&socket, &reason);
-            eprintln!("roster-controller: {reason}");
+            // `eprintln!` would panic if the log is on a full disk.
+            _ = writeln!(std::io::stderr(), "roster-controller: {reason}");
             ExitCode::FAILURE
         }
     }

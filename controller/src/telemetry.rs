@@ -21,6 +21,8 @@ pub fn init(config: &LogConfig) -> Result<(), TelemetryError> {
     let filter = EnvFilter::try_new(&config.log)
         .map_err(|source| TelemetryError::Directives { directives: config.log.clone(), source })?;
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    // The subscriber would report a failed write with `eprintln!`, which panics if the log is on a full disk.
+    let subscriber = subscriber.log_internal_errors(false);
     match config.log_format {
         LogFormat::Human => subscriber.with_ansi(std::io::stderr().is_terminal()).finish().try_init()?,
         LogFormat::Json => subscriber.json().flatten_event(true).finish().try_init()?,
