@@ -33,7 +33,7 @@ use super::{
 const HEADER: usize = 16;
 /// Records start at multiples of this, so that those after a damaged one can be found.
 const ALIGNMENT: u64 = 512;
-const NAMES: [&str; 2] = ["0", "1"];
+pub(super) const NAMES: [&str; 2] = ["0", "1"];
 const ZEROS: [u8; 8192] = [0; 8192];
 
 #[derive(Debug)]

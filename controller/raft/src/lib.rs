@@ -25,6 +25,7 @@ mod codec;
 mod disk;
 mod driver;
 mod error;
+mod file_attributes;
 mod history;
 mod jitter;
 mod journal;

@@ -23,10 +23,7 @@
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
     io,
-    os::{
-        fd::AsRawFd,
-        unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt},
-    },
+    os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt},
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
     sync::Arc,
@@ -39,7 +36,8 @@ use super::{
     checkpoint::{Checkpointer, Target, Writes, overlay},
     disk::{Batch, Disk, ReadError},
     error::{Damage, DiskError, OpenError},
-    journal::{Found, Journal},
+    file_attributes::{disable_copy_on_write, make_synchronous},
+    journal::{self, Found, Journal},
     record::{FORMAT, Head, Key, unseal},
     reserve::Reserve,
     witness::{self, Witness},
@@ -104,6 +102,7 @@ impl SledDisk {
             create_journal(dir, &journal, pace.segment_bytes).map_err(disk_error)?;
             create_witness(dir, &witness_path, store).map_err(disk_error)?;
         }
+        overwrite_in_place(&witness_path);
         let (witness_file, bytes) = read_witness(&witness_path).map_err(disk_error)?;
         let witness = Witness::from_file(&bytes).map_err(damaged)?;
         if witness.sequence > 0 && !log.join("db").exists() {
@@ -112,6 +111,11 @@ impl SledDisk {
         if !log.exists() {
             create_log(dir, &log)?;
         }
+        let db_path = log.join("db");
+        for name in journal::NAMES {
+            overwrite_in_place(&journal.join(name));
+        }
+        overwrite_in_place(&db_path);
         let synchronous = make_synchronous(&log).map_err(disk_error)?;
         if !synchronous {
             tracing::warn!(
@@ -120,7 +124,6 @@ impl SledDisk {
             );
         }
         let (mut journal, found) = Journal::open(&journal, pace.segment_bytes, witness.store).map_err(unreadable)?;
-        let db_path = log.join("db");
         let reserve = Reserve::new(dir, 2 * pace.segment_bytes).map_err(disk_error)?;
         reserve.release_if_needed().map_err(disk_error)?;
         let db = open_sled(&log, dir)?;
@@ -268,6 +271,13 @@ fn create_log(dir: &Path, log: &Path) -> Result<(), OpenError> {
     flush_path(dir).map_err(disk_error)
 }
 
+/// A failure, as on a disk without space for a copy, does not stop the store. The next start tries again.
+fn overwrite_in_place(path: &Path) {
+    if let Err(error) = disable_copy_on_write(path) {
+        tracing::warn!(path = %path.display(), %error, "cannot disable copy-on-write: a full disk may stop the controller");
+    }
+}
+
 fn read_witness(path: &Path) -> Result<(File, Vec<u8>), DiskError> {
     let read = || -> io::Result<_> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
@@ -281,56 +291,6 @@ fn read_witness(path: &Path) -> Result<(File, Vec<u8>), DiskError> {
 /// Calls fsync(2) on a file or directory.
 fn flush_path(path: &Path) -> Result<(), DiskError> {
     File::open(path).and_then(|file| file.sync_all()).map_err(DiskError::failed_to("flush", path))
-}
-
-// The request codes are defined with the size of a long, but the argument is an int: ioctl_iflags(2).
-nix::ioctl_read_bad!(
-    read_attributes,
-    nix::request_code_read!(b'f', 1, size_of::<nix::libc::c_long>()),
-    nix::libc::c_int
-);
-nix::ioctl_write_ptr_bad!(
-    write_attributes,
-    nix::request_code_write!(b'f', 2, size_of::<nix::libc::c_long>()),
-    nix::libc::c_int
-);
-
-/// Sets the attribute S on sled's directory and its files: ioctl_iflags(2). Returns whether the file system supports
-/// it.
-fn make_synchronous(log: &Path) -> Result<bool, DiskError> {
-    let mut paths = vec![log.to_owned()];
-    for entry in fs::read_dir(log).map_err(DiskError::failed_to("read", log))? {
-        paths.push(entry.map_err(DiskError::failed_to("read", log))?.path());
-    }
-    for path in paths {
-        let file = File::open(&path).map_err(DiskError::failed_to("open", &path))?;
-        match add_attribute(&file, FS_SYNC_FL) {
-            Ok(()) => {}
-            Err(nix::Error::ENOTTY | nix::Error::EOPNOTSUPP) => return Ok(false),
-            Err(errno) => return Err(DiskError::failed_to("set the attribute S of", &path)(errno)),
-        }
-    }
-    Ok(true)
-}
-
-/// From linux/fs.h.
-pub(super) const FS_SYNC_FL: nix::libc::c_int = 0x8;
-
-fn add_attribute(file: &File, attribute: nix::libc::c_int) -> nix::Result<()> {
-    let before = attributes(file)?;
-    let wanted = before | attribute;
-    if wanted != before {
-        // SAFETY: the descriptor is open, and the kernel only reads the int it is given.
-        unsafe { write_attributes(file.as_raw_fd(), &wanted) }?;
-    }
-    Ok(())
-}
-
-pub(super) fn attributes(file: &File) -> nix::Result<nix::libc::c_int> {
-    let mut attributes = 0;
-    // SAFETY: the descriptor is open, and the kernel writes one int through the pointer, which points to an int.
-    unsafe { read_attributes(file.as_raw_fd(), &mut attributes) }?;
-    Ok(attributes)
 }
 
 /// Removes sled snapshots left unfinished by a full disk or a kill, which sled would treat as corruption and refuse to
