@@ -63,6 +63,8 @@ install_debian_tools() {
     local name
     for name in skopeo strace git openssl shellcheck iptables chromium npm bzip2; do need "$name" "$name"; done
     need xz xz-utils
+    need mkfs.btrfs btrfs-progs
+    need mkfs.xfs xfsprogs
     need ssh-add openssh-client
     need readelf binutils
     need ansible-playbook ansible-core

@@ -17,7 +17,7 @@ use nix::{
 use roster_util::atomic::{self, Durability};
 use tempfile::TempDir;
 
-use crate::{drive::Rctl, heartbeat, leftovers, netns::Netns, wait};
+use crate::{drive::Rctl, heartbeat, leftovers, netns::Netns, processes::run, wait};
 
 /// The image that `deploy/hello/build` creates.
 pub const IMAGE: &str = "roster-hello";
@@ -36,8 +36,8 @@ pub struct Cluster {
     /// The agent looks for its other programs next to this file.
     pub agent_program: PathBuf,
     root: TempDir,
-    run: Tmpfs,
-    /// A separate file system for one daemon's data directory.
+    run: TempMount,
+    /// A separate file system for some of the daemons' files.
     disk: Option<SmallDisk>,
     controller: Option<Child>,
     agent: Option<Child>,
@@ -46,25 +46,41 @@ pub struct Cluster {
 /// A small file system that a test can fill.
 #[derive(Debug)]
 struct SmallDisk {
-    directory: &'static str,
-    mounted: Tmpfs,
+    /// The cluster's files and directories that are on it.
+    names: Vec<&'static str>,
+    mounted: TempMount,
 }
 
 impl SmallDisk {
     fn new(directory: &'static str, size: &str) -> io::Result<Self> {
-        Ok(Self { directory, mounted: Tmpfs::new(MsFlags::empty(), &format!("size={size},mode=0700"))? })
+        Ok(Self {
+            names: vec![directory],
+            mounted: TempMount::tmpfs(MsFlags::empty(), &format!("size={size},mode=0700"))?,
+        })
     }
 }
 
-/// A temporary directory with its own tmpfs.
+/// A temporary directory with its own file system.
 #[derive(Debug)]
-struct Tmpfs(TempDir);
+struct TempMount(TempDir);
 
-impl Tmpfs {
-    fn new(flags: MsFlags, options: &str) -> io::Result<Self> {
+impl TempMount {
+    fn tmpfs(flags: MsFlags, options: &str) -> io::Result<Self> {
         let directory = TempDir::with_prefix("roster-test-tmpfs-")?;
         mount(Some("tmpfs"), directory.path(), Some("tmpfs"), flags, Some(options))?;
         Ok(Self(directory))
+    }
+
+    /// Unmounting also frees the loop device and its file.
+    fn loop_device(file_system: &str) -> Self {
+        /// The minimum of XFS.
+        const BYTES: u64 = 300 << 20;
+        let directory = TempDir::with_prefix("roster-test-disk-").expect("a temporary directory");
+        let image = tempfile::NamedTempFile::new().expect("a temporary file");
+        image.as_file().set_len(BYTES).expect("the file is writable");
+        run(Command::new(format!("mkfs.{file_system}")).arg("-q").arg(image.path())).expect("mkfs is installed");
+        run(Command::new("mount").args(["-o", "loop"]).args([image.path(), directory.path()])).expect("root may mount");
+        Self(directory)
     }
 
     fn path(&self) -> &Path {
@@ -72,7 +88,7 @@ impl Tmpfs {
     }
 }
 
-impl Drop for Tmpfs {
+impl Drop for TempMount {
     fn drop(&mut self) {
         if let Err(error) = umount2(self.path(), MntFlags::MNT_DETACH) {
             eprintln!("left over: {}: {error}", self.path().display());
@@ -127,6 +143,14 @@ impl Cluster {
         cluster.up()
     }
 
+    /// Starts a cluster with the data and the logs of both daemons on one small file system of that type.
+    pub fn start_on_file_system(file_system: &str) -> Self {
+        let names = vec!["agent", "controller", "roster-agent.log", "roster-controller.log"];
+        let mut cluster = Self::empty();
+        cluster.disk = Some(SmallDisk { names, mounted: TempMount::loop_device(file_system) });
+        cluster.up()
+    }
+
     /// Starts an [empty](Self::empty) cluster as [`Self::start`] does.
     pub fn up(mut self) -> Self {
         let cluster = &mut self;
@@ -150,7 +174,7 @@ impl Cluster {
             netns: Netns::new().expect("root may make network namespaces"),
             agent_program: bin("roster-agent"),
             root: TempDir::with_prefix("roster-test-").expect("a temporary directory"),
-            run: Tmpfs::new(RUN_MOUNT_FLAGS, "mode=0755").expect("root may mount"),
+            run: TempMount::tmpfs(RUN_MOUNT_FLAGS, "mode=0755").expect("root may mount"),
             disk: None,
             controller: None,
             agent: None,
@@ -170,7 +194,7 @@ impl Cluster {
 
     /// Path of one of the cluster's files. The agent's run directory is on a tmpfs, like /run.
     pub fn path(&self, name: &str) -> PathBuf {
-        let small = self.disk.as_ref().filter(|disk| Path::new(name).starts_with(disk.directory));
+        let small = self.disk.as_ref().filter(|disk| disk.names.iter().any(|top| Path::new(name).starts_with(top)));
         let directory = match small {
             Some(disk) => disk.mounted.path(),
             None if name == AGENT_RUN => self.run.path(),

@@ -3,9 +3,11 @@
 
 use std::{fs, io};
 
+use nix::fcntl::posix_fallocate;
+
 use super::{error::ImageError, store::Store};
 
-const BYTES: usize = 1 << 20;
+const BYTES: i64 = 1 << 20;
 
 impl Store {
     /// Runs `remove` with the ballast file deleted, then recreates the file.
@@ -25,7 +27,9 @@ impl Store {
     /// Creates the ballast file, if there is space.
     pub(super) fn keep_reserve(&self) {
         let path = self.reserve_path();
-        if let Err(error) = fs::write(&path, vec![0; BYTES]) {
+        // Written zeros would take almost no space on btrfs with compression.
+        let allocated = fs::File::create(&path).and_then(|file| Ok(posix_fallocate(&file, 0, BYTES)?));
+        if let Err(error) = allocated {
             tracing::warn!(path = %path.display(), %error, "cannot reserve space for removing images on a full disk");
         }
     }

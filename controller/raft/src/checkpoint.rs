@@ -329,10 +329,12 @@ impl Target {
     fn write(&self, writes: Writes, witness: &Witness) -> Result<(), DiskError> {
         self.write_db(writes)?;
         self.reserve.refill(&self.db_file);
-        self.witness_file
-            .write_all_at(&witness.to_bytes(), witness.offset())
-            .and_then(|()| self.witness_file.sync_data())
-            .map_err(DiskError::failed_to("write", &self.witness_path))
+        self.reserve.retry_if_full(|| {
+            self.witness_file
+                .write_all_at(&witness.to_bytes(), witness.offset())
+                .and_then(|()| self.witness_file.sync_data())
+                .map_err(DiskError::failed_to("write", &self.witness_path))
+        })
     }
 
     /// Applies the writes to sled and flushes them.
@@ -341,7 +343,12 @@ impl Target {
             if spare_bytes(&self.db_file).map_err(DiskError::failed_to("measure", &self.db_path))? < MAX_FLUSH_BYTES {
                 self.reserve.release_if_needed()?;
             }
-            write_part(&self.db, part).map_err(DiskError::failed_to("write to", &self.db_path))?;
+            let written = write_part(&self.db, part).map_err(DiskError::failed_to("write to", &self.db_path));
+            if written.as_ref().is_err_and(DiskError::is_out_of_space) {
+                // sled accepts no write after a failure. The next start needs the space to replay the journal.
+                self.reserve.release()?;
+            }
+            written?;
         }
         if self.synchronous {
             return Ok(());

@@ -1,7 +1,7 @@
 //! Errors of the Raft store. Each message says what failed, where, and what to do.
 
 use std::{
-    fmt,
+    fmt, io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -27,6 +27,14 @@ impl DiskError {
     {
         let path = path.to_owned();
         move |source| Self { action, path: path.clone(), source: source.into() }
+    }
+
+    pub(super) fn is_out_of_space(&self) -> bool {
+        let source = match self.source.downcast_ref::<sled::Error>() {
+            Some(sled::Error::Io(error)) => Some(error),
+            _ => self.source.downcast_ref::<io::Error>(),
+        };
+        source.is_some_and(|error| matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
     }
 }
 

@@ -141,7 +141,7 @@ impl Journal {
     }
 
     /// Appends a batch, which is durable on return. The checkpoint that [`Self::needs_checkpoint`] asked for must be
-    /// done.
+    /// done. After a failure, the same call may be repeated.
     pub(super) fn append(&mut self, sequence: u64, batch: &Batch) -> Result<(), DiskError> {
         if self.needs_switch(batch) {
             self.current = 1 - self.current;

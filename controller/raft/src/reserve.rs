@@ -4,6 +4,9 @@
 //! 2. sled's file has space allocated beyond its end, which nothing else can take.
 //! 3. A ballast file is removed, also for the files that sled creates when it opens. A container that keeps writing
 //!    competes for that space.
+//!
+//! The ballast is also removed when a write fails for lack of space, which the measurements cannot always predict: a
+//! quota may apply, or a copied journal may have holes.
 
 use std::{
     fs::{File, OpenOptions},
@@ -17,7 +20,7 @@ use roster_util::disk_space::{available_to_root, room};
 
 use crate::error::DiskError;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Reserve {
     directory: PathBuf,
     bytes: u64,
@@ -37,9 +40,21 @@ impl Reserve {
     }
 
     pub(super) fn release_if_needed(&self) -> Result<(), DiskError> {
-        if !self.is_needed() {
-            return Ok(());
+        if self.is_needed() { self.release() } else { Ok(()) }
+    }
+
+    /// If `write` fails for lack of space, removes the ballast and calls it once more.
+    pub(super) fn retry_if_full(&self, mut write: impl FnMut() -> Result<(), DiskError>) -> Result<(), DiskError> {
+        match write() {
+            Err(error) if error.is_out_of_space() => {
+                self.release()?;
+                write()
+            }
+            result => result,
         }
+    }
+
+    pub(super) fn release(&self) -> Result<(), DiskError> {
         let path = self.path();
         tracing::warn!(path = %path.display(), "the disk is nearly full: using the controller's reserve");
         match std::fs::remove_file(&path) {

@@ -126,7 +126,13 @@ impl SledDisk {
         let (mut journal, found) = Journal::open(&journal, pace.segment_bytes, witness.store).map_err(unreadable)?;
         let reserve = Reserve::new(dir, 2 * pace.segment_bytes).map_err(disk_error)?;
         reserve.release_if_needed().map_err(disk_error)?;
-        let db = open_sled(&log, dir)?;
+        let db = match open_sled(&log, dir) {
+            Err(OpenError::Disk { source, .. }) if source.is_out_of_space() => {
+                reserve.release().map_err(disk_error)?;
+                open_sled(&log, dir)?
+            }
+            opened => opened?,
+        };
         let db_file = OpenOptions::new().write(true).open(&db_path);
         let db_file = db_file.map_err(DiskError::failed_to("open", &db_path)).map_err(disk_error)?;
         let target = Target {
@@ -136,13 +142,14 @@ impl SledDisk {
             synchronous,
             witness_file,
             witness_path,
-            reserve,
+            reserve: reserve.clone(),
         };
         let done = replay_journal(&target, found).map_err(unreadable)?;
         target.reserve.refill(&target.db_file);
         journal.restart();
         let checkpointer = Arc::new(Checkpointer::start(target, pace.idle, done)?);
-        let desk = WriterState { journal, checkpointer: checkpointer.clone(), hand_over_at: pace.hand_over_at };
+        let desk =
+            WriterState { journal, reserve, checkpointer: checkpointer.clone(), hand_over_at: pace.hand_over_at };
         Ok(Self { writer: Writer::start(desk)?, checkpointer, db, db_path, witness, _lock: lock })
     }
 

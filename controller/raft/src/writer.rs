@@ -15,6 +15,7 @@ use super::{
     disk::Batch,
     error::{DiskError, OpenError},
     journal::Journal,
+    reserve::Reserve,
     witness::Witness,
 };
 
@@ -36,6 +37,7 @@ struct Job {
 #[derive(Debug)]
 pub(super) struct WriterState {
     pub(super) journal: Journal,
+    pub(super) reserve: Reserve,
     pub(super) checkpointer: Arc<Checkpointer>,
     /// The previous journal segment is checkpointed into sled when this many bytes of the current one are used.
     pub(super) hand_over_at: u64,
@@ -96,7 +98,7 @@ impl WriterState {
             }
             None => self.checkpointer.check()?,
         }
-        self.journal.append(witness.sequence, &batch)?;
+        self.reserve.retry_if_full(|| self.journal.append(witness.sequence, &batch))?;
         self.checkpointer.push(batch, witness, self.journal.used() >= self.hand_over_at);
         Ok(())
     }

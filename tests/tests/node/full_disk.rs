@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File},
     io::Read,
-    process::Stdio,
+    process::{Command, Stdio},
     time::{Duration, SystemTime},
 };
 
@@ -15,6 +15,7 @@ use roster_tests::{
     cluster::{Cluster, signal},
     drive::{Rctl, is_running, pid},
     netns::Netns,
+    processes::run,
     wait,
 };
 use serde_json::Value;
@@ -260,5 +261,81 @@ fn rebuilds_do_not_fill_the_disk_and_leave_tagged_images_and_the_rollback_target
     assert!(cluster.ok(&["image", "ls"]).contains("localhost/tagged"));
     cluster.ok(&["rollback", "shop"]);
     assert_eq!(cluster.ok(&["exec", "web", "--", "cat", "/version"]), "23\n");
+    cluster.down();
+}
+
+fn both_daemons_survive_a_full_disk(file_system: &str) {
+    if roster_util::testing::skip_without(&[&format!("mkfs.{file_system}")]) {
+        return;
+    }
+    let mut cluster = Cluster::start_on_file_system(file_system);
+    let fill = "for i in $$(seq 3000); do test -e /start && cat /dev/zero >> /filler; sleep 0.1; done 2> /dev/null";
+    cluster.apply(&format!("name: fill\nservices:\n{}", service("writer", fill)));
+    cluster.ok(&["exec", "writer", "touch", "/start"]);
+    wait::until("disk pressure", || {
+        let nodes = cluster.json(&["node", "ls", "-o", "json"]);
+        if nodes[0]["disk_pressure"].is_string() { Ok(()) } else { Err(nodes) }
+    });
+    // The next line of each log needs a new block.
+    for name in ["roster-agent.log", "roster-controller.log"] {
+        run(Command::new("truncate").arg("--size=%4096").arg(cluster.path(name))).expect("the log exists");
+    }
+    let change = |cluster: &Cluster, number: u32| {
+        cluster.apply(&format!(
+            "name: large\nservices:\n  large: {{image: roster-hello, scale: 0, environment: {{A: x{number:060000}y}}}}\n"
+        ));
+    };
+    for number in 0..12 {
+        change(&cluster, number);
+    }
+    assert!(!cluster.keep_controller() && is_alive(cluster.agent_pid().expect("started")));
+
+    // The writer would compete for the reserve that a starting controller releases.
+    cluster.ok(&["pause", "fill/writer"]);
+    cluster.kill_agent();
+    cluster.kill_controller();
+    cluster.start_controller();
+    cluster.start_agent();
+    assert!(cluster.ok(&["inspect", "large/large"]).contains("011y"));
+    change(&cluster, 12);
+    cluster.ok(&["rm", "fill"]);
+    cluster.apply(&format!("name: later\nservices:\n{}", service("later", "exec sleep 1000")));
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn both_daemons_survive_a_full_ext4() {
+    both_daemons_survive_a_full_disk("ext4");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn both_daemons_survive_a_full_xfs() {
+    both_daemons_survive_a_full_disk("xfs");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn both_daemons_survive_a_full_btrfs() {
+    both_daemons_survive_a_full_disk("btrfs");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_journal_that_needs_space_gets_the_reserve() {
+    let mut cluster = Cluster::start_on_a_small_disk("controller", "64m");
+    cluster.stop_controller();
+    // Like a copy with `rsync --sparse`.
+    run(Command::new("fallocate").arg("--dig-holes").arg(cluster.path("controller/journal/0"))).expect("it exists");
+    cluster.start_controller();
+    cluster.fill();
+    let value = "x".repeat(60_000);
+    cluster
+        .apply(&format!("name: a\nservices:\n  a: {{image: roster-hello, scale: 0, environment: {{A: {value}}}}}\n"));
+    assert!(!cluster.keep_controller());
+    cluster.kill_controller();
+    cluster.start_controller();
+    assert!(cluster.ok(&["inspect", "a/a"]).contains(&value));
     cluster.down();
 }
