@@ -1,8 +1,8 @@
 //! Image garbage collection: removes long-unused images when the disk fills up, and reports which images cannot be
 //! pulled again.
 //!
-//! The leader triggers it periodically and after builds, because it knows which images services may roll back to and
-//! what other nodes have.
+//! The leader triggers it periodically and after builds and loads, because it knows which images services may roll back
+//! to and what other nodes have.
 //!
 //! Guarantee: an image is removed only if nothing uses it, and it has no tag or its registry or two other nodes
 //! have it.
@@ -28,8 +28,8 @@ use super::{
     store::Store,
 };
 
-/// An image used within this period is not removed, because an apply may be about to use it. Replaced builds are
-/// exempt.
+/// An image used within this period is not removed, because an apply may be about to use it. One that was deployed
+/// and has no tag any more is exempt.
 const UNUSED_FOR: Duration = Duration::from_secs(3600);
 
 impl ImageStore {
@@ -56,7 +56,7 @@ impl ImageStore {
                 }
                 let tags = tags(index, id);
                 if age < UNUSED_FOR {
-                    return tags.is_empty() && deployed.contains(&id) && !is_pulled(index, id);
+                    return tags.is_empty() && deployed.contains(&id);
                 }
                 tags.iter().all(|tag| tag.starts_with(sent_files::NAME_PREFIX))
                     || surplus.contains(&id)

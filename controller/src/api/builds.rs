@@ -3,7 +3,7 @@
 //! Guarantees: builds of one project go to the same node while it is Ready, because that node has the build cache. The
 //! build is cancelled when the caller disconnects.
 
-use std::{cmp::Reverse, sync::Arc, time::Duration};
+use std::{cmp::Reverse, time::Duration};
 
 use bytes::Bytes;
 use roster_controller_core::state::ClusterState;
@@ -19,19 +19,18 @@ use super::{
     Api, Reply as Answered, ReplyStream,
     images::{
         self,
+        gc::collect_garbage,
         share::{self, Reach, Shared, Sharing, weight},
     },
     validate::image_reference_allowed,
 };
 use crate::{
-    dispatch::broker::{Answer, AskError, AskErrors, Broker, Part, Upload},
+    dispatch::broker::{Answer, AskError, AskErrors, Part, Upload},
     forward::Origin,
 };
 
 /// Timeout for the caller's first message, which says what to build.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for a node to remove old images.
-const COLLECTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum total size of a build's secrets, in bytes.
 const MAX_SECRETS: usize = 1 << 20;
 
@@ -105,28 +104,6 @@ impl Api {
         }
         Err(AskErrors(unreachable).into())
     }
-}
-
-/// Has the nodes remove old images if they are short of space. Builds can fill a disk between two periodic checks.
-async fn collect_garbage(state: Arc<ClusterState>, broker: Arc<Broker>, mut nodes: Vec<NodeId>) {
-    let in_use = match images::in_use(&state) {
-        Ok(in_use) => Vec::from_iter(in_use),
-        Err(status) => {
-            tracing::warn!(reason = status.message(), "cannot determine which images are in use; none is removed");
-            return;
-        }
-    };
-    nodes.retain(|node| state.node_knows(node, Feature::DirectImages));
-    let requests = nodes.iter().map(async |node| {
-        let request = AgentRequest::ImageCare(wire::ImageCare { in_use: in_use.clone(), surplus: Vec::new() });
-        let response = async { broker.ask(node, request).await?.next().await.transpose() };
-        match tokio::time::timeout(COLLECTION_TIMEOUT, response).await {
-            Ok(Ok(_)) => {}
-            Ok(Err(error)) => tracing::debug!(%node, %error, "cannot remove old images after a build"),
-            Err(_) => tracing::debug!(%node, "removing old images after a build timed out"),
-        }
-    });
-    futures::future::join_all(requests).await;
 }
 
 fn reply(part: Reply) -> wire::BuildResponse {

@@ -2,6 +2,7 @@
 //! that users load or build, which a few nodes store for the whole cluster ([`share`]).
 
 pub(crate) mod architectures;
+pub(super) mod gc;
 mod import;
 pub(super) mod remove;
 pub(super) mod resolve;
@@ -162,6 +163,11 @@ pub(super) async fn load(
     let load =
         wire::ImageLoad { base: String::new(), import: header.import, node_architectures: Vec::from_iter(meant) };
     let (images, errors) = reported(relay(broker, &nodes, &load, data(archive)).await?);
+    let refused: Vec<NodeId> = nodes.into_iter().filter(|node| !share::has(&images, node)).collect();
+    if !errors.is_empty() {
+        // The load may have failed for lack of space.
+        tokio::spawn(gc::collect_garbage(cluster.read(), broker.clone(), refused.clone()));
+    }
     if is_mixed && images.is_empty() && errors.is_empty() {
         return Err(Status::failed_precondition(
             "no node with the archive's CPU architecture is Ready: start one and load the archive again; \
@@ -172,9 +178,10 @@ pub(super) async fn load(
     if !errors.is_empty() && (reach != Reach::OnDemand || images.is_empty()) {
         return Err(AskErrors(errors).into());
     }
-    let refused = nodes.into_iter().filter(|node| !share::has(&images, node)).collect();
     let loaded: BTreeSet<String> = images.iter().flat_map(|image| image.names.clone()).collect();
     let mut shared = Sharing { cluster, state, broker, reach, base: "", refused }.all(images).await;
+    let holders = state.nodes.keys().filter(|node| share::has(&shared.images, node));
+    tokio::spawn(gc::collect_garbage(cluster.read(), broker.clone(), holders.cloned().collect()));
     // The nodes that had the image already report its earlier names too.
     shared.images.iter_mut().for_each(|image| image.names.retain(|name| loaded.contains(name)));
     shared.problems.extend(errors.iter().map(ToString::to_string));

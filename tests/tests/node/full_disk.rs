@@ -339,3 +339,28 @@ fn a_journal_that_needs_space_gets_the_reserve() {
     assert!(cluster.ok(&["inspect", "a/a"]).contains(&value));
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn loads_of_one_tag_do_not_fill_the_disk_and_leave_the_rollback_target() {
+    let (builder, cluster) = (Cluster::start(), Cluster::start_on_a_small_disk("agent", "128m"));
+    // Leaves space for about seven versions.
+    fs::write(cluster.path("agent").with_file_name("filler"), vec![0; 88 << 20]).expect("the disk has space");
+    let context = tempfile::tempdir().expect("a directory");
+    let archive = builder.path("app.tar").display().to_string();
+    for number in 1..=10 {
+        let text = format!("FROM roster-hello\nRUN echo {number} > /version && head -c 4000000 /dev/zero > /large\n");
+        fs::write(context.path().join("Dockerfile"), text).expect("the directory is writable");
+        builder.ok(&["build", "-t", "localhost/app:1", &context.path().to_string_lossy()]);
+        builder.ok(&["image", "save", "-o", &archive, "localhost/app:1"]);
+        cluster.ok(&["image", "load", &archive]);
+        cluster.apply(
+            "name: shop\nservices:\n  web: {image: 'localhost/app:1', network_mode: none, init: true, \
+             command: [sleep, '1000'], deploy: {update_config: {monitor: 0s}}}\n",
+        );
+    }
+    cluster.ok(&["rollback", "shop"]);
+    assert_eq!(cluster.ok(&["exec", "web", "--", "cat", "/version"]), "9\n");
+    builder.down();
+    cluster.down();
+}
