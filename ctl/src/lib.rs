@@ -16,6 +16,7 @@ pub mod cli;
 pub mod commands;
 pub mod complete;
 pub mod error;
+mod git;
 pub mod local_daemons;
 mod prompt;
 mod registry;

@@ -1,20 +1,13 @@
 //! Fetches git repositories with the user's own git, and so with the user's permissions and credentials.
 //!
-//! Guarantees: only the requested commit is fetched, if the server allows that; no URL can make git run a program.
+//! Guarantee: only the requested commit is fetched, if the server allows that.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    process::{Command, Stdio},
-};
+use std::path::{Path, PathBuf};
 
 use roster_dockerfile::GitAddress;
 use tempfile::TempDir;
 
 use crate::error::Error;
-
-/// The allowed git transports. Also applies to submodules.
-const PROTOCOLS: &str = "http:https:git:ssh";
 
 /// A temporary checkout, deleted on drop.
 #[derive(Debug)]
@@ -94,33 +87,19 @@ pub(super) fn fetch(address: &GitAddress, commit: &str, keep_git_dir: bool) -> R
     }
 }
 
-/// Runs git and returns its stdout. A fixed umask makes file modes independent of the user's.
 fn git(dir: &Path, arguments: &[&str]) -> Result<String, Error> {
-    let ran = Command::new("sh")
-        .args(["-c", "umask 022 && exec git \"$@\"", "sh", "-c", "advice.detachedHead=false"])
-        .args(["-c", "init.defaultBranch=main"])
-        .args(arguments)
-        .current_dir(dir)
-        .env("GIT_ALLOW_PROTOCOL", PROTOCOLS)
-        .stdin(Stdio::null())
-        .output();
-    let output = ran.map_err(|error| Error::io("cannot run git", error))?;
-    if output.status.code() == Some(127) {
-        let missing = "git is needed to fetch repositories but is not installed: install it, or clone elsewhere and \
-                       specify the directory";
-        return Err(Error::Refused(missing.to_owned()));
-    }
-    let message = String::from_utf8_lossy(&output.stderr);
-    match output.status.success() {
-        true => String::from_utf8(output.stdout)
-            .map_err(|error| Error::io("cannot read git's output", io::Error::other(error))),
-        false => Err(Error::Refused(format!("git {}: {}", arguments.join(" "), message.trim()))),
-    }
+    let output = crate::git::run(dir, arguments).map_err(|error| Error::Refused(error.to_string()))?;
+    Ok(String::from_utf8_lossy(&output).into_owned())
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, net::TcpListener, os::fd::OwnedFd};
+    use std::{
+        fs,
+        net::TcpListener,
+        os::fd::OwnedFd,
+        process::{Command, Stdio},
+    };
 
     use super::*;
 

@@ -9,6 +9,7 @@ use roster_compose::Loaded;
 
 use crate::{
     error::Error,
+    git::GitError,
     prompt,
     render::{notice, table::clean},
     terminal,
@@ -42,11 +43,17 @@ pub(super) struct ApplyGuard {
     stack: String,
     pub(super) project: String,
     pub(super) is_confirmed: bool,
+    /// Why `project` is only the directory.
+    git_error: Option<GitError>,
 }
 
 impl ApplyGuard {
     pub(super) fn new(loaded: &Loaded) -> Self {
-        Self { stack: loaded.stack.name.to_string(), project: project_id::read(&loaded.directory), is_confirmed: false }
+        let (project, git_error) = match project_id::read(&loaded.directory) {
+            Ok(project) => (project, None),
+            Err(error) => (project_id::from_directory(&loaded.directory), Some(error)),
+        };
+        Self { stack: loaded.stack.name.to_string(), project, is_confirmed: false, git_error }
     }
 
     pub(super) async fn confirm(&mut self, client: &Client) -> Result<(), Error> {
@@ -64,6 +71,12 @@ impl ApplyGuard {
     }
 
     async fn warnings(&self, client: &Client) -> Result<BTreeMap<String, String>, Error> {
-        Ok(owners::warnings(client, owners::by_stack(&self.stack), Some(&self.project)).await?)
+        let warnings = owners::warnings(client, owners::by_stack(&self.stack), Some(&self.project)).await?;
+        if let Some(error) = &self.git_error
+            && !warnings.is_empty()
+        {
+            notice::note(&format!("this project is identified by its directory, and not by its Git remote: {error}"));
+        }
+        Ok(warnings)
     }
 }

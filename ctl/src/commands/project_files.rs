@@ -6,11 +6,7 @@ mod decision;
 mod git;
 mod one_shots;
 
-use std::{
-    collections::BTreeSet,
-    io,
-    path::{Path, PathBuf},
-};
+use std::{io, path::Path};
 
 use roster_client::{Client, ConnectOptions};
 use roster_compose::{Loaded, ProjectMount, SentMount, has_content, is_never_sent};
@@ -158,13 +154,4 @@ fn never_sent(service: &str, source: &Path, target: &Path) -> Error {
         target.display(),
         source = source.display(),
     ))
-}
-
-/// The paths below `source` that are not copied: those that Git ignores. `None` outside a Git work tree.
-fn ignored_files(source: &Path) -> Option<BTreeSet<PathBuf>> {
-    match source.is_dir() {
-        true => git::ignored(source),
-        // A file that is mounted by its own name is needed, even if Git ignores it.
-        false => git::ignored(source.parent()?).map(|_| BTreeSet::new()),
-    }
 }

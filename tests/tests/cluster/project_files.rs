@@ -341,3 +341,33 @@ fn no_first_copy_is_made_unasked_while_a_node_may_have_the_data() {
     assert_eq!(site.shell("db", "cat /data/table"), "rows");
     site.cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn ignored_files_stay_behind_in_hooks_and_when_git_fails() {
+    let site = Site::new(|_| {});
+    let checkout = site.checkout();
+    let file = format!("services:\n  web: {{{SLEEPER}, volumes: ['./app:/app']}}\n");
+    write(&checkout, &[("compose.yaml", &file), (".gitignore", "*.key\n"), ("app/main", ""), ("app/top.key", "")]);
+    write(&checkout, &[("app/lib/.gitignore", "*.key\n"), ("app/lib/nested.key", "")]);
+    git_init(&checkout);
+    git_init(&checkout.join("app/lib"));
+    let apply = |variables: &[(&str, &str)], code: i32| {
+        let mut rctl = site.cluster.rctl_command(&["apply", "--settle=100ms", "--send-files"]);
+        let output = Output::from(rctl.envs(variables.iter().copied()).current_dir(&checkout).output().unwrap());
+        assert_eq!(output.code, code, "{output:?}");
+        assert_eq!(site.shell("web", "find /app -name '*.key' -o -name main"), "/app/main\n", "{variables:?}");
+        output.stderr
+    };
+    apply(&[], 0);
+    apply(&[("GIT_DIR", ".git"), ("GIT_INDEX_FILE", ".git/index")], 0);
+
+    std::os::unix::fs::chown(checkout.join(".git"), Some(54321), None).unwrap();
+    // The host's configuration may trust all directories.
+    let message = apply(&[("GIT_CONFIG_GLOBAL", "/dev/null"), ("GIT_CONFIG_NOSYSTEM", "1")], 1);
+    assert!(message.contains("safe.directory"), "{message}");
+
+    fs::rename(checkout.join(".git"), site.home.path().join("shop.git")).unwrap();
+    apply(&[("GIT_DIR", "../shop.git"), ("GIT_WORK_TREE", ".")], 0);
+    site.cluster.down();
+}

@@ -1,21 +1,24 @@
 //! Identifies a project, to tell it from others of the same name.
 
-use std::{path::Path, process::Command};
+use std::path::Path;
+
+use crate::git::{GitError, WorkTree};
 
 /// The Git remote and the path in the repository, which all clones share. Without a remote, the directory.
-pub(super) fn read(directory: &Path) -> String {
-    if let Some(remote) = git(directory, &["config", "--get", "remote.origin.url"])
-        && let Some(path) = git(directory, &["rev-parse", "--show-prefix"])
-    {
-        return format!("{}/{path}", repository(&remote)).trim_end_matches('/').to_owned();
+pub(super) fn read(directory: &Path) -> Result<String, GitError> {
+    let Some(work_tree) = WorkTree::find(directory) else { return Ok(from_directory(directory)) };
+    let remote = work_tree.query(directory, &["config", "--default=", "--get", "remote.origin.url"])?;
+    // Unlike `config`, this fails if Git refuses the repository.
+    let path = work_tree.query(directory, &["rev-parse", "--show-prefix"])?;
+    let (remote, path) = (String::from_utf8_lossy(&remote), String::from_utf8_lossy(&path));
+    if remote.trim().is_empty() {
+        return Ok(from_directory(directory));
     }
-    directory.canonicalize().as_deref().unwrap_or(directory).display().to_string()
+    Ok(format!("{}/{}", repository(remote.trim()), path.trim()).trim_end_matches('/').to_owned())
 }
 
-/// `None` if Git is missing or fails, as it does outside a repository.
-fn git(directory: &Path, arguments: &[&str]) -> Option<String> {
-    let output = Command::new("git").args(arguments).current_dir(directory).output().ok()?;
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+pub(super) fn from_directory(directory: &Path) -> String {
+    directory.canonicalize().as_deref().unwrap_or(directory).display().to_string()
 }
 
 /// The URL's host and path. Credentials must not reach the cluster, and the protocol makes no difference.
@@ -28,6 +31,7 @@ fn repository(url: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::git;
 
     #[test]
     fn clones_of_a_repository_are_one_project() {
@@ -35,10 +39,10 @@ mod tests {
             let clone = tempfile::tempdir().unwrap();
             let directory = clone.path().canonicalize().unwrap().join("docker");
             std::fs::create_dir(&directory).unwrap();
-            git(clone.path(), &["init"]).unwrap();
-            assert_eq!(Path::new(&read(&directory)), directory);
-            git(clone.path(), &["remote", "add", "origin", url]).unwrap();
-            assert_eq!(read(&directory), "example.org/team/shop/docker");
+            git::run(clone.path(), &["init"]).unwrap();
+            assert_eq!(Path::new(&read(&directory).unwrap()), directory);
+            git::run(clone.path(), &["remote", "add", "origin", url]).unwrap();
+            assert_eq!(read(&directory).unwrap(), "example.org/team/shop/docker");
         }
     }
 }

@@ -17,10 +17,11 @@ use roster_model::{
 use roster_proto::wire;
 use tonic::Code;
 
-use super::{Consent, cluster::Cluster, ignored_files};
+use super::{Consent, cluster::Cluster, git};
 use crate::{
     commands::{image_archive::hex, sent_files::SentFiles},
     error::Error,
+    git::{GitError, WorkTree},
     prompt,
     render::{counted, notice, table::clean},
     terminal,
@@ -107,17 +108,19 @@ pub(super) fn pack(
     let mut confirmed = BTreeSet::new();
     for copy in copied {
         let SentMount { service, source, target, .. } = &copy.project.mount;
-        let ignored = ignored_files(source);
         if copy.is_new && *source == copy.root && confirmed.insert(source.clone()) {
             if cluster.nodes.as_ref().is_some_and(|nodes| nodes.is_any_silent) {
                 ask_consent(source, "a node that does not respond may have data there", consent)?;
-            } else if ignored.is_none() && !copy.project.has_key {
+            } else if WorkTree::find(source).is_none() && !copy.project.has_key {
                 let reason = "it is not in a Git work tree, which would tell source files from local data";
                 ask_consent(source, reason, consent)?;
             }
         }
         // A source that is only read gets all its files, as if it were sent.
-        let ignored = ignored.filter(|_| writable.contains(source)).unwrap_or_default();
+        let ignored = match writable.contains(source) {
+            true => git::ignored(source).map_err(|error| git_failure(source, &error))?,
+            false => BTreeSet::new(),
+        };
         let is_empty = ignored.contains(source) || !source.exists() || has_content(source).is_ok_and(|has| !has);
         let image = match cluster.deployed_image(&copy.project.mount) {
             // Another checkout lacks the data that the copy began with, which is no reason to delete it.
@@ -133,6 +136,13 @@ pub(super) fn pack(
         }
     }
     Ok(())
+}
+
+fn git_failure(source: &Path, error: &GitError) -> Error {
+    Error::Refused(clean(&format!(
+        "cannot tell which files in {} Git ignores, so nothing was copied or changed: {error}",
+        source.display()
+    )))
 }
 
 fn ask_consent(source: &Path, doubt: &str, consent: Consent) -> Result<(), Error> {

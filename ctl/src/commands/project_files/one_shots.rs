@@ -10,8 +10,12 @@ use roster_model::{
     spec::{Condition, RestartCondition},
 };
 
-use super::{cluster::Cluster, ignored_files};
-use crate::commands::{image_archive::hex, sent_files};
+use super::{cluster::Cluster, git};
+use crate::{
+    commands::{image_archive::hex, sent_files},
+    git::{GitError, WorkTree},
+    render::notice,
+};
 
 /// A container label. It appears at the first change, so that an upgrade of Roster runs nothing again.
 const LABEL: &str = "roster.project-files";
@@ -37,7 +41,13 @@ pub(super) fn track_changes(loaded: &mut Loaded, cluster: &Cluster) {
             let earlier = deployed.and_then(|deployed| deployed.project_sources.get(source));
             let overlaps = |other: &Path| other.starts_with(source) || source.starts_with(other);
             let is_shared = writers.iter().any(|writer| writer.service != *name && overlaps(&writer.source));
-            let current = files_digest(source, spec.task.writes_to(source), is_shared);
+            let current = match files_digest(source, spec.task.writes_to(source), is_shared) {
+                Ok(current) => current,
+                Err(error) => {
+                    notice::warn(&format!("{name}: cannot tell whether {} has changed: {error}", source.display()));
+                    None
+                }
+            };
             *digest = current.or(earlier.cloned()).unwrap_or_default();
             has_changed |= earlier.is_some_and(|earlier| !earlier.is_empty() && earlier != digest);
         }
@@ -50,14 +60,11 @@ pub(super) fn track_changes(loaded: &mut Loaded, cluster: &Cluster) {
 
 /// `None` if the source is unreadable or too large, is an empty directory for the service's output, or has another
 /// service's data that Git does not set apart.
-fn files_digest(source: &Path, is_writable: bool, is_shared: bool) -> Option<String> {
-    if is_writable && !has_content(source).ok()? {
-        return None;
+fn files_digest(source: &Path, is_writable: bool, is_shared: bool) -> Result<Option<String>, GitError> {
+    let Ok(has_files) = has_content(source) else { return Ok(None) };
+    if (is_writable && !has_files) || (is_shared && WorkTree::find(source).is_none()) {
+        return Ok(None);
     }
-    let ignored = match (is_shared, is_writable) {
-        (true, _) => ignored_files(source)?,
-        (false, true) => ignored_files(source).unwrap_or_default(),
-        (false, false) => BTreeSet::new(),
-    };
-    sent_files::digest(source, &ignored)
+    let ignored = if is_shared || is_writable { git::ignored(source)? } else { BTreeSet::new() };
+    Ok(sent_files::digest(source, &ignored))
 }

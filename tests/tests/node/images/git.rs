@@ -135,3 +135,30 @@ fn repositories_are_built_from_and_added() {
     no_traces(&cluster);
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_build_from_a_hook_leaves_the_hooks_repository_unchanged() {
+    let cluster = Cluster::start();
+    let top = directory_with(&[("app/Dockerfile", "FROM roster-hello\n"), ("live/main", "code")]);
+    let live = top.path().join("live");
+    for repository in [&top.path().join("app"), &live] {
+        git(repository, &["init", "--quiet"]);
+        commit(repository, "v1");
+    }
+    let _server = Server::start(&cluster, top.path());
+    let contents = || ["main", ".git/HEAD", ".git/index", ".git/config"].map(|name| fs::read(live.join(name)).ok());
+    let before = contents();
+    for variables in [
+        &[("GIT_DIR", ".git"), ("GIT_WORK_TREE", ".")][..],
+        &[("GIT_INDEX_FILE", ".git/index")],
+        &[("GIT_OBJECT_DIRECTORY", ".git/objects"), ("GIT_QUARANTINE_PATH", ".git/objects")],
+    ] {
+        let mut rctl = cluster.rctl_command(&["build", &format!("{SERVER}app")]);
+        rctl.current_dir(&live).envs(variables.iter().map(|(name, path)| (name, live.join(path))));
+        let output = rctl.output().expect("rctl");
+        assert!(contents() == before, "{variables:?} changed the repository");
+        assert!(output.status.success(), "{variables:?}: {output:?}");
+    }
+    cluster.down();
+}
