@@ -35,9 +35,6 @@ pub(super) struct Fetched {
     pub(super) modified: i64,
 }
 
-/// Minimum length of an abbreviated commit hash.
-const MIN_COMMIT_DIGITS: usize = 7;
-
 /// The kind of an ADD source.
 pub(super) enum AddSource {
     /// A path in the build context.
@@ -60,6 +57,7 @@ impl AddSource {
 pub(super) struct Repository {
     source: wire::GitSource,
     directory: String,
+    skips_submodules: bool,
 }
 
 impl Repository {
@@ -70,26 +68,30 @@ impl Repository {
         keep_git_dir: bool,
         caller: &Caller,
     ) -> Result<Self, BuildError> {
-        let GitAddress { url, reference, directory } = git;
-        let address = format!("{url}#{reference}:{directory}");
+        let GitAddress { url, reference, directory, .. } = git;
+        // The other parameters are resolved here, so that they also work with an older rctl.
+        let query = if git.skips_submodules { "?submodules=false" } else { "" };
+        let address = format!("{url}{query}#{reference}:{directory}");
         let commit = if git.is_commit() {
             reference.to_ascii_lowercase()
         } else {
             caller.ask(Question::Commit(address.clone())).await?.commit
         };
-        if let Some(expected) = checksum {
-            let expected = expected.to_ascii_lowercase();
-            if expected.len() < MIN_COMMIT_DIGITS || !commit.starts_with(&expected) {
-                return Err(BuildError::CommitMismatch { url: url.clone(), expected, found: commit });
-            }
+        git.verify(&commit)?;
+        if let Some(expected) = checksum
+            && !GitAddress::checksum_matches(expected, &commit)
+        {
+            return Err(BuildError::CommitMismatch { url: url.clone(), expected: expected.to_owned(), found: commit });
         }
-        Ok(Self { source: wire::GitSource { address, commit, keep_git_dir }, directory: directory.clone() })
+        let source = wire::GitSource { address, commit, keep_git_dir: git.keep_git_dir.unwrap_or(keep_git_dir) };
+        Ok(Self { source, directory: directory.clone(), skips_submodules: git.skips_submodules })
     }
 
     /// The cache key for the files. It includes the URL only if `.git` is kept, which records the remote.
     pub(super) fn key(&self) -> Value {
         let wire::GitSource { address, commit, keep_git_dir } = &self.source;
-        json!(["git", commit, self.directory, keep_git_dir.then_some(address)])
+        let kind = if self.skips_submodules { "git without submodules" } else { "git" };
+        json!([kind, commit, self.directory, keep_git_dir.then_some(address)])
     }
 
     /// Fetches the files into a new directory.

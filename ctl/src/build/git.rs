@@ -38,6 +38,7 @@ pub(super) fn commit(address: &GitAddress) -> Result<String, Error> {
                 format!("refs/tags/{name}^{{}}"),
                 format!("refs/tags/{name}"),
                 format!("refs/heads/{name}"),
+                format!("{name}^{{}}"),
                 name.into(),
             ]
         }
@@ -50,11 +51,13 @@ pub(super) fn commit(address: &GitAddress) -> Result<String, Error> {
 }
 
 pub(super) fn fetch(address: &GitAddress, commit: &str, keep_git_dir: bool) -> Result<Checkout, Error> {
-    let GitAddress { url, reference, directory } = address;
+    let GitAddress { url, reference, directory, .. } = address;
+    let keep_git_dir = address.keep_git_dir.unwrap_or(keep_git_dir);
     // The commit may come from a node, and git could parse arbitrary text as an option.
     if !(GitAddress { reference: commit.to_owned(), ..address.clone() }).is_commit() {
         return Err(Error::Refused(format!("{commit:?} is not a commit of {url}")));
     }
+    address.verify(commit).map_err(|error| Error::Refused(error.to_string()))?;
     let dir = TempDir::with_prefix("rctl-git-")
         .map_err(|error| Error::io("cannot create a temporary directory for git", error))?;
     let git = |arguments: &[&str]| git(dir.path(), arguments);
@@ -69,7 +72,7 @@ pub(super) fn fetch(address: &GitAddress, commit: &str, keep_git_dir: bool) -> R
         }
     }
     git(&["checkout", "--quiet", "--detach", commit])?;
-    if dir.path().join(".gitmodules").exists() {
+    if !address.skips_submodules && dir.path().join(".gitmodules").exists() {
         git(&["submodule", "--quiet", "update", "--init", "--recursive", "--depth=1"])?;
         if !keep_git_dir {
             git(&["submodule", "--quiet", "foreach", "--recursive", "rm -f .git"])?;
@@ -156,9 +159,12 @@ mod tests {
         assert_eq!(text(&of("#v1:app"), false), ("one".to_owned(), false));
         let first = commit(&of("#v1")).unwrap();
         assert_eq!(text(&of(&format!("#{first}")), false), ("one".to_owned(), false));
+        let query = format!("?tag=v1&checksum={first:.7}&keep-git-dir=true");
+        assert_eq!(text(&of(&query), false), ("one".to_owned(), true));
 
         let refused = |rest: &str| commit(&of(rest)).map(|found| fetch(&of(rest), &found, false).map(drop));
         assert!(fetch(&of(""), "--quiet", false).unwrap_err().to_string().contains("is not a commit"));
+        assert!(refused(&format!("?branch=main&checksum={first}")).unwrap().is_err());
         assert!(refused("#v3").unwrap_err().to_string().ends_with("has no branch or tag v3"));
         assert!(refused("#v1:none").unwrap().unwrap_err().to_string().ends_with("has no directory none"));
         assert!(commit(&address("git://127.0.0.1:1/none").unwrap()).unwrap_err().to_string().contains("git ls-remote"));

@@ -5,6 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use roster_dockerfile::GitAddress;
 use roster_model::{
     collect::CollectBTree,
     id::ServiceName,
@@ -109,6 +110,10 @@ fn place(context: &mut Context<'_>, node: &Node, text: &str) -> Option<Place> {
     match build_spec::repository(text, Path::new(text)) {
         Ok(Some(address)) => Some(Place::Git(address)),
         Ok(None) => context.host_path(node.span, text).map(Place::Directory),
+        Err(reason) if GitAddress::parse(text).is_some() => {
+            context.error(node.span, reason);
+            None
+        }
         Err(_) => {
             let message = format!("building from {}", quoted(text));
             context.not_supported(node.span, &message, "use a directory, or a git repository URL that ends in .git");
@@ -164,6 +169,10 @@ fn named(context: &mut Context<'_>, span: Span, text: &str) -> Option<Named> {
     match Named::read(text) {
         Ok(Named::Directory(_)) => context.host_path(span, text).map(Named::Directory),
         Ok(other) => Some(other),
+        Err(reason) if GitAddress::parse(text).is_some() => {
+            context.error(span, reason);
+            None
+        }
         Err(_) => {
             let instead = "use a directory, an image as docker-image://NAME, a service as service:NAME, or a git repository \
                            URL that ends in .git";

@@ -103,7 +103,7 @@ pub fn repository(text: &str, directory: &Path) -> Result<Option<String>, String
     // Like Docker, treat `github.com/...` as a URL, unless such a directory exists.
     let text = match text.starts_with("github.com/") && !directory.exists() {
         true => {
-            let (path, rest) = text.find('#').map_or((text, ""), |at| text.split_at(at));
+            let (path, rest) = text.find(['?', '#']).map_or((text, ""), |at| text.split_at(at));
             format!("https://{}.git{rest}", path.trim_end_matches('/').trim_end_matches(".git"))
         }
         false => text.to_owned(),

@@ -181,11 +181,19 @@ pub enum PatternError {
     UnclosedClass,
 }
 
-/// An error in the fragment of a git URL. Each variant has the whole URL.
+/// An error in the query or fragment of a git URL.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GitAddressError {
-    #[error("{0}: # must be followed by a branch, a tag or a commit")]
+    #[error("{0}: the reference must be a branch, a tag or a commit")]
     InvalidReference(String),
     #[error("{0}: the directory must be inside the repository")]
     OutsideRepository(String),
+    #[error("{url}: unknown parameter `{key}`: use branch, tag, ref, subdir, checksum, keep-git-dir or submodules")]
+    UnknownParameter { url: String, key: String },
+    #[error("{url}: `{key}` must be {expected}")]
+    InvalidParameter { url: String, key: String, expected: &'static str },
+    #[error("{url}: `{key}` conflicts with another part of the URL: remove one of them")]
+    ConflictingParameter { url: String, key: String },
+    #[error("{url} does not match its checksum: expected commit {expected}, found {found}")]
+    ChecksumMismatch { url: String, expected: String, found: String },
 }

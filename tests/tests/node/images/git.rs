@@ -162,3 +162,34 @@ fn a_build_from_a_hook_leaves_the_hooks_repository_unchanged() {
     }
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn the_query_of_a_url_selects_what_is_added() {
+    let cluster = Cluster::start();
+    let served = directory_with(&[("app/web/text", "one"), ("lib/code", "")]);
+    let [app, lib] = ["app", "lib"].map(|name| served.path().join(name));
+    git(&lib, &["init", "--quiet"]);
+    commit(&lib, "v1");
+    git(&app, &["init", "--quiet"]);
+    git(&app, &["-c", "protocol.file.allow=always", "submodule", "add", "../lib"]);
+    let first = commit(&app, "v1");
+    fs::write(app.join("web/text"), "two").expect("written");
+    commit(&app, "v2");
+    let _server = Server::start(&cluster, served.path());
+    let context = |query: &str, check: &str| {
+        directory_with(&[("Dockerfile", &format!("FROM roster-hello\nADD {SERVER}app?{query} /src\nRUN {check}\n"))])
+    };
+    for (query, check) in [
+        ("branch=main", "grep two /src/web/text && test -f /src/lib/code"),
+        ("branch=main&submodules=false", "test ! -e /src/lib/code"),
+        ("tag=v1&subdir=web", "grep one /src/text"),
+        (&format!("commit={first}&keep-git-dir=true"), "grep one /src/web/text && test -d /src/.git"),
+    ] {
+        built(&cluster, context(query, check).path(), &[]);
+    }
+    let moved = context(&format!("branch=main&checksum={first}"), "true");
+    let printed = cluster.rctl(&["build", &moved.path().to_string_lossy()]);
+    assert!(printed.code == 1 && printed.stderr.contains("does not match its checksum"), "{printed:?}");
+    cluster.down();
+}
