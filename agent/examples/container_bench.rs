@@ -92,7 +92,7 @@ impl Bench {
     fn new(dir: &Path, parent: &str) -> Result<Self, Box<dyn Error>> {
         let layer = dir.join("layer");
         fs::create_dir_all(layer.join("bin"))?;
-        fs::copy("/bin/busybox", layer.join("bin/sleep"))?;
+        fs::copy(roster_util::testing::busybox(), layer.join("bin/sleep"))?;
         let shim = std::env::current_exe()?.with_file_name("../roster-shim");
         let containers = Arc::new(Containers::open(ContainersConfig {
             data_dir: dir.join("data"),

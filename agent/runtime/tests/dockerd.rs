@@ -57,7 +57,7 @@ impl Docker {
         let bin = self.path("image/bin");
         fs::create_dir_all(&bin).expect("made");
         fs::create_dir_all(self.path("image/etc")).expect("made");
-        fs::copy("/bin/busybox", bin.join("busybox")).expect("busybox-static is installed");
+        fs::copy(roster_util::testing::busybox(), bin.join("busybox")).expect("copied");
         for name in ["sh", "cat", "sleep", "tty", "id", "true", "ls"] {
             std::os::unix::fs::symlink("busybox", bin.join(name)).expect("linked");
         }

@@ -73,7 +73,7 @@ fn host_with_program() -> Host {
     let host = Host::new();
     let program = host.layer().join(&PROGRAM[1..]);
     fs::create_dir(program.parent().expect("a directory")).expect("created");
-    fs::copy("/bin/busybox", program).expect("copied");
+    fs::copy(roster_util::testing::busybox(), program).expect("copied");
     host
 }
 

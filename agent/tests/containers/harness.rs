@@ -223,7 +223,7 @@ fn make_layer(dir: &Path) {
         fs::create_dir_all(dir.join(sub)).expect("directory");
         fs::set_permissions(dir.join(sub), fs::Permissions::from_mode(0o755)).expect("mode");
     }
-    fs::copy("/bin/busybox", dir.join("bin/busybox")).expect("busybox-static is installed");
+    fs::copy(roster_util::testing::busybox(), dir.join("bin/busybox")).expect("copied");
     fs::set_permissions(dir.join("bin/busybox"), fs::Permissions::from_mode(0o755)).expect("mode");
     for applet in APPLETS {
         symlink("busybox", dir.join("bin").join(applet)).expect("applet");

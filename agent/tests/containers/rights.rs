@@ -95,7 +95,7 @@ async fn the_seccomp_profile_comes_from_the_spec() {
 async fn setuid_programs_gain_privileges_only_if_the_spec_allows_it() {
     let host = Host::new();
     // busybox's `su` prints "must be suid" if it did not get root privileges.
-    fs::copy("/bin/busybox", host.layer().join("bin/su")).expect("busybox");
+    fs::copy(roster_util::testing::busybox(), host.layer().join("bin/su")).expect("busybox");
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o4755);
     fs::set_permissions(host.layer().join("bin/su"), mode).expect("set-user-id");
     for (name, setting, refused) in [("default", None, true), ("yes", Some(true), true), ("no", Some(false), false)] {

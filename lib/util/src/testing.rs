@@ -1,6 +1,6 @@
 //! Support for the tests of other crates.
 
-use std::{env, fs::File, io::Write, panic::Location};
+use std::{env, fs::File, io::Write, panic::Location, path::PathBuf};
 
 /// Records that the calling test cannot check anything on this host, and why. The test must return afterwards.
 ///
@@ -23,11 +23,18 @@ pub fn skip(reason: &str) {
 #[track_caller]
 #[must_use]
 pub fn skip_without(programs: &[&str]) -> bool {
-    let path = env::var_os("PATH").unwrap_or_default();
-    let is_installed = |program: &str| env::split_paths(&path).any(|directory| directory.join(program).is_file());
-    let Some(missing) = programs.iter().find(|program| !is_installed(program)) else { return false };
+    let Some(missing) = programs.iter().find(|program| find_program(program).is_none()) else { return false };
     skip(&format!("needs {missing}"));
     true
+}
+
+/// The BusyBox for the tests' containers. `tests/run` puts a static one first in `PATH` if the host's is not static.
+pub fn busybox() -> PathBuf {
+    find_program("busybox").expect("a static BusyBox is in PATH")
+}
+
+fn find_program(name: &str) -> Option<PathBuf> {
+    env::split_paths(&env::var_os("PATH")?).map(|directory| directory.join(name)).find(|path| path.is_file())
 }
 
 /// Identifies this test process on the whole host. Tests put it into the names of their cgroups, and of what they create

@@ -200,7 +200,7 @@ impl Bundle {
             for place in ["proc", "dev", "sys"] {
                 fs::create_dir(directory.path().join("rootfs").join(place))?;
             }
-            fs::copy("/bin/busybox", bin.join("true"))?;
+            fs::copy(roster_util::testing::busybox(), bin.join("true"))?;
             fs::hard_link(bin.join("true"), bin.join("sleep"))?;
             // A tmpfs like /run, where all runtimes keep their state by default.
             let state = directory.path().join("state");

@@ -155,7 +155,7 @@ fn an_ordinary_application_works_from_a_machine_that_is_no_node() {
             ("tools/.gitkeep", ""),
         ],
     );
-    fs::copy("/bin/busybox", checkout.join("tools/busybox")).unwrap();
+    fs::copy(roster_util::testing::busybox(), checkout.join("tools/busybox")).unwrap();
     git_init(&checkout);
     cluster.ok(&["node", "pause", "h1"]);
     let applied = site.apply();

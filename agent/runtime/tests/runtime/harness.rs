@@ -40,7 +40,7 @@ impl Bundle {
         let directory = tempfile::tempdir().expect("a directory");
         let bin = directory.path().join("bundle/rootfs/bin");
         fs::create_dir_all(&bin).expect("made");
-        fs::copy("/bin/busybox", bin.join("busybox")).expect("busybox-static is installed");
+        fs::copy(roster_util::testing::busybox(), bin.join("busybox")).expect("copied");
         for name in ["sh", "cat", "echo", "sleep", "true", "id", "tty", "stty", "ls", "mount", "ps", "dd", "test"] {
             symlink("busybox", bin.join(name)).expect("linked");
         }

@@ -72,7 +72,7 @@ fn a_root_that_becomes_a_link_does_not_lead_out() {
     let outside = bundle.file("outside");
     fs::create_dir_all(outside.join("bin")).expect("made");
     for name in ["busybox", "cat"] {
-        fs::copy("/bin/busybox", outside.join("bin").join(name)).expect("busybox-static is installed");
+        fs::copy(roster_util::testing::busybox(), outside.join("bin").join(name)).expect("copied");
     }
     for (directory, text) in [(&outside, "secret"), (&bundle.path().join("rootfs"), "own")] {
         fs::create_dir_all(directory.join("proc")).expect("made");
