@@ -5,6 +5,8 @@
 # shellcheck disable=SC2034
 PROGRAMS=(roster-controller roster-agent roster-shim roster-probe roster-runtime rctl roster-load)
 
+CHECKOUT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+
 workspace_version() { sed -n '/^\[workspace.package\]/,/^$/s/^version = "\(.*\)"/\1/p' "$1"; }
 
 # is_at_least VERSION MINIMUM
@@ -29,16 +31,24 @@ caller() { [ "$(id -u)" -eq 0 ] && [ "${SUDO_USER:-root}" != root ] && printf '%
 
 home_of() { getent passwd "$1" | cut -d: -f6; }
 
-# sudo's PATH lacks ~/.cargo/bin, where rustup puts cargo, and root has no toolchain there. Makes the caller's usable.
+# Prints nothing if cargo is missing, or is rustup's and has no toolchain.
+cargo_version() { cargo --version 2> /dev/null | sed -n 's/^cargo \([0-9.]*\).*/\1/p' || true; }
+
+# Uses the caller's rustup installation unless the cargo in PATH is recent enough. sudo's PATH lacks ~/.cargo/bin, but
+# may have the distribution's cargo.
 find_rust() {
-    local home
-    if ! command -v cargo > /dev/null; then
-        home=$(home_of "$(caller || id -un)")
-        PATH=$PATH:$home/.cargo/bin
-        export PATH RUSTUP_HOME="${RUSTUP_HOME:-$home/.rustup}"
-    fi
+    local minimum user home version
+    minimum=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$CHECKOUT/Cargo.toml")
+    ! is_at_least "$(cargo_version)" "$minimum" || return 0
+    user=$(caller || id -un) home=$(home_of "$user")
+    export PATH=${CARGO_HOME:-$home/.cargo}/bin:$PATH
+    [ ! -d "$home/.rustup" ] || export RUSTUP_HOME=${RUSTUP_HOME:-$home/.rustup}
     command -v cargo > /dev/null \
-        || die "cargo is missing, also in ~/.cargo/bin of $(caller || id -un): install Rust (https://rustup.rs), then run this again"
+        || die "cargo is missing, also in ~/.cargo/bin of $user: install Rust (https://rustup.rs), then run this again"
+    version=$(cargo_version)
+    [ -n "$version" ] || die "$(command -v cargo) does not work: $(cargo --version 2>&1)"
+    is_at_least "$version" "$minimum" || die "the build needs Rust $minimum or newer, but $(command -v cargo) is $version:" \
+        "as $user, run \`rustup update\` or install Rust from https://rustup.rs"
 }
 
 # Files that root made in a directory of the caller's would be in the way of their next build.
@@ -84,6 +94,20 @@ limit_jobs() {
     [ "$jobs" -ge "$(nproc)" ] || export CARGO_BUILD_JOBS=$jobs
 }
 
+# check_debug_build MEBIBYTES: fails unless the host has Rust, memory and that much disk space. What is already built
+# counts towards the space.
+check_debug_build() {
+    local needed=$1 directory=. available
+    find_rust
+    limit_jobs debug
+    [ ! -d target ] || directory=target
+    available=$(df -Pm "$directory/" | awk 'NR == 2 { print $4 }')
+    [ "$available" -lt "$needed" ] || return 0
+    [ ! -d target/debug ] || needed=$((needed - $(du -sm target/debug/ | cut -f 1)))
+    [ "$available" -ge "$needed" ] || die "the build needs $needed MiB of disk space in $PWD/target, but $available MiB are" \
+        "available: free some space, or move the checkout to a larger disk"
+}
+
 # cargo build with these words. On a terminal, one line shows the progress instead of a line for each crate; elsewhere
 # only warnings and errors are printed.
 build_with_progress() {
@@ -115,8 +139,9 @@ TEST_FEATURES=(roster-test-dependencies/tests roster-controller-core/test-suppor
 
 # build_like_tests PROGRAM...: builds them in target/debug, such that tests/run compiles none of it again.
 build_like_tests() {
+    check_debug_build 2500
+    echo "Building (the first time: 6 to 12 minutes on two CPUs)"
     choose_incremental
-    limit_jobs debug
     build_with_progress --locked --workspace "${TEST_FEATURES[@]/#/--features=}" "${@/#/--bin=}"
 }
 
@@ -144,24 +169,50 @@ need_faketime() {
 
 need_compiler() { command -v cc > /dev/null || missing+=(gcc libc6-dev); }
 
-# Not a pipe: `grep -q` exits at its first match, and under pipefail the writer's SIGPIPE would count as no match.
-has_busybox_httpd() { grep -qx httpd <<< "$(busybox --list 2> /dev/null)"; }
+# The images of the example and the tests have no libraries. Not pipes: `grep -q` exits at its first match, and under
+# pipefail the writer's SIGPIPE would count as no match.
+has_static_busybox() {
+    grep -qx httpd <<< "$(busybox --list 2> /dev/null)" && ! grep -q '=>' <<< "$(ldd "$(command -v busybox)" 2> /dev/null)"
+}
 
-# With httpd, which Debian's smaller package lacks.
-need_busybox() { has_busybox_httpd || missing+=(busybox-static); }
+# deploy/hello/build looks there too.
+BUSYBOX_DIRECTORY=$CHECKOUT/target/tools/busybox
+
+need_busybox() {
+    has_static_busybox || PATH=$BUSYBOX_DIRECTORY:$PATH
+    has_static_busybox || missing+=(busybox-static)
+}
+
+unpack_busybox() {
+    echo "Unpacking busybox-static into $BUSYBOX_DIRECTORY"
+    mkdir -p "$BUSYBOX_DIRECTORY" || die "cannot create $BUSYBOX_DIRECTORY"
+    give_back "$CHECKOUT/target"
+    unpack_package busybox-static "$BUSYBOX_DIRECTORY" --transform 's,.*/,,' --wildcards '*/bin/busybox' \
+        || die "cannot download busybox-static: check apt's sources and proxy, or put a static busybox into $BUSYBOX_DIRECTORY"
+}
 
 # Without recommended packages, some of which are services. On Ubuntu, needrestart would restart running ones.
 install_missing() {
+    local package packages=()
     [ ${#missing[@]} -gt 0 ] || return 0
     command -v apt-get > /dev/null \
         || die "these packages are missing, and there is no apt-get to install them: ${missing[*]}"
-    [ "$(id -u)" -eq 0 ] || die "packages are missing: sudo apt-get install --no-install-recommends ${missing[*]}"
-    echo "Installing ${missing[*]}"
+    for package in "${missing[@]}"; do
+        # Installing it would remove the package busybox, which the host's initramfs uses.
+        if [ "$package" = busybox-static ] && command -v busybox > /dev/null; then
+            unpack_busybox
+        else
+            packages+=("$package")
+        fi
+    done
+    missing=()
+    [ ${#packages[@]} -gt 0 ] || return 0
+    [ "$(id -u)" -eq 0 ] || die "packages are missing: sudo apt-get install --no-install-recommends ${packages[*]}"
+    echo "Installing ${packages[*]}"
     apt-get update -qq || true
     DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 \
-        apt-get install -y -qq --no-install-recommends "${missing[@]}" > /dev/null \
-        || die "apt-get could not install ${missing[*]}"
-    missing=()
+        apt-get install -y -qq --no-install-recommends --no-remove "${packages[@]}" > /dev/null \
+        || die "apt-get could not install ${packages[*]}"
 }
 
 # unpack_package PACKAGE DIRECTORY [PATH...]: extracts a Debian package, or some of its paths, and runs none of its scripts.

@@ -64,7 +64,6 @@ step_tools() { (install_tools); }
 
 # What later steps compile is begun now, with the CPU time that the tests leave.
 step_build() {
-    limit_jobs debug
     cargo test --locked --workspace --no-run 2>&1 | grep --line-buffered -v '^ *Executable ' || return
     if contains "${steps[*]}" upgrade && [ -z "$(obstacle upgrade)" ]; then
         # The step repeats a build that has failed, and shows its errors.

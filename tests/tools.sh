@@ -3,7 +3,7 @@
 # service is never installed, but unpacked into target/tools.
 
 TOOLS=$PWD/target/tools
-export PATH=$PATH:/usr/sbin:/sbin:$TOOLS/clients/bin:$TOOLS/debian/usr/bin:$TOOLS/debian/usr/sbin
+export PATH=$BUSYBOX_DIRECTORY:$PATH:/usr/sbin:/sbin:$TOOLS/clients/bin:$TOOLS/debian/usr/bin:$TOOLS/debian/usr/sbin
 export ANSIBLE_COLLECTIONS_PATH=$TOOLS/debian/usr/lib/python3/dist-packages
 
 need_for_containers() {
@@ -32,8 +32,6 @@ missing_for_containers() (
     need_for_containers
     if [ ${#missing[@]} -gt 0 ]; then
         echo "these packages, as Debian names them, are missing: ${missing[*]}"
-    elif [ ! -x /bin/busybox ] || ldd /bin/busybox &> /dev/null; then
-        echo "/bin/busybox is not a static BusyBox"
     elif [ ! -e "$(cc -print-file-name=libc.a)" ]; then
         echo "the static C library is missing: install libc6-dev or glibc-static"
     elif ! error=$(unshare --net sh -ec 'nft add table probe; ip link add type veth; ip link add type bridge

@@ -5,6 +5,7 @@ mod install;
 mod isolate;
 mod lab;
 mod package;
+mod prerequisites;
 mod quickstart;
 #[path = "../../released/records.rs"]
 mod records;

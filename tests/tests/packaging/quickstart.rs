@@ -30,7 +30,8 @@ fn in_place(place: &Cluster, program: impl AsRef<Path>) -> Command {
 
 fn quickstart_command(place: &Cluster, argument: &str) -> Command {
     let mut command = in_place(place, repository().join("deploy/quickstart"));
-    command.arg(argument);
+    // Nothing listens there, so a request that uses the proxy fails.
+    command.arg(argument).env("http_proxy", "http://127.0.0.1:1").env_remove("no_proxy").env_remove("NO_PROXY");
     command
 }
 
@@ -156,7 +157,7 @@ fn a_host_that_cannot_run_containers_is_refused_before_the_build() {
 /// `grep -q` exits at its first match, and under `pipefail` the writer's SIGPIPE then looks like no match.
 #[test]
 fn a_busybox_that_is_still_writing_is_not_reported_as_missing() {
-    let script = "set -o pipefail; . deploy/common.sh; busybox() { echo httpd; seq 100000; }; has_busybox_httpd";
+    let script = "set -o pipefail; . deploy/common.sh; busybox() { echo httpd; seq 100000; }; has_static_busybox";
     assert!(Command::new("bash").args(["-c", script]).current_dir(repository()).status().unwrap().success());
 }
 
@@ -174,17 +175,20 @@ fn sudo_finds_the_callers_rust_and_builds_as_the_caller() {
     fs::create_dir_all(checkout.join("target")).expect("ours");
     // Instead of compiling, the fake cargo records its user and links the binaries that this test was built with.
     let cargo = format!(
-        "#!/bin/sh\nid -un > \"$HOME/builder\"\nmkdir -p target/debug\nln -sf {}/r* target/debug/\n",
+        "#!/bin/sh\n[ $1 != --version ] || exec echo cargo 1.999.0\n\
+         id -un > \"$HOME/builder\"\nmkdir -p target/debug\nln -sf {}/r* target/debug/\n",
         bin("rctl").parent().expect("a directory").display()
     );
     fs::write(tools.join("cargo"), cargo).expect("ours");
     fs::set_permissions(tools.join("cargo"), fs::Permissions::from_mode(0o755)).expect("ours");
+    symlink(roster_util::testing::busybox(), directory.path().join("busybox")).expect("ours");
     let users = fs::read_to_string("/etc/passwd").expect("it is there");
     fs::write(directory.path().join("passwd"), format!("{users}{USER}:x:7640:7640::{}:/bin/sh\n", home.display()))
         .expect("ours");
     let script = r#"set -e
+        PATH=$1:$PATH
         mount --bind "$1/passwd" /etc/passwd
-        cp -r "$2/deploy" "$1/checkout/"
+        cp -r "$2/deploy" "$2/Cargo.toml" "$1/checkout/"
         chown -R newcomer "$1/home" "$1/checkout"
         # As an earlier build as root left it.
         chown root "$1/checkout/target"
@@ -197,6 +201,7 @@ fn sudo_finds_the_callers_rust_and_builds_as_the_caller() {
         .args([directory.path(), repository()])
         .env("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
         .env("SUDO_USER", USER)
+        .env_remove("CARGO_HOME")
         .env("ROSTER_ROOT", place.path("root"))
         .env("ROSTER_NAME", &place.name)
         .output()
@@ -233,7 +238,9 @@ fn a_daemon_that_does_not_start_says_why() {
 fn a_build_shows_one_line_of_progress_and_keeps_its_errors() {
     let cargo =
         r#"cargo() { for n in 1 2 3; do echo "   Compiling crate$n v1"; done; echo "error: no linker"; return 101; }"#;
-    let build = format!("set -euo pipefail; . deploy/common.sh; unset SUDO_USER; {cargo}; build_with_progress");
+    let build = format!(
+        "set -euo pipefail; . deploy/common.sh; unset SUDO_USER; find_rust() {{ :; }}; {cargo}; build_with_progress"
+    );
     let piped = Command::new("bash").args(["-c", &build]).current_dir(repository()).output().unwrap();
     assert_eq!((piped.status.code(), &*String::from_utf8_lossy(&piped.stderr)), (Some(101), "error: no linker\n"));
 

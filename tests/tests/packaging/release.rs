@@ -168,7 +168,7 @@ fn a_build_runs_only_as_many_compilers_as_fit_into_memory() {
             .unwrap();
         let script = r#"mount --bind meminfo /proc/meminfo; . "$0"; unset SUDO_USER CARGO_BUILD_JOBS
             die() { echo "$*" >&2; exit 1; }; nproc() { echo 8; }; cargo() { echo "jobs: ${CARGO_BUILD_JOBS:-all}"; }
-            build_with_progress --profile release"#;
+            find_rust() { :; }; build_with_progress --profile release"#;
         let mut command = Command::new("unshare");
         command.args(["--mount", "bash", "-euc", script]).arg(repository().join("deploy/common.sh"));
         command.current_dir(directory.path()).output().unwrap().into()
