@@ -57,13 +57,15 @@ fn runs_the_shards_and_containers(cluster: &Cluster) {
 }
 
 /// Checks what releases after 5a6555ba store: stable addresses, a held update, old logs and samples of usage.
-fn has_its_history(cluster: &Cluster) {
+fn has_its_history(release: &str, cluster: &Cluster) {
     for replica in ["shards/shard.1", "shards/shard.2"] {
         assert_eq!(sh(cluster, replica, "hostname -i"), sh(cluster, replica, "cat /data/address"));
     }
     assert_eq!(sh(cluster, "held/web", "pidof httpd | wc -l | grep 1"), "1\n", "it runs the version that worked");
     let text = cluster.ok(&["apply", "--detach", &cluster.path("stacks/held/compose.yaml").to_string_lossy()]);
-    assert!(text.contains("Nothing to do"), "{text}");
+    // From f296b782 on, applying a failed update again retries it.
+    let expected = if ["d792608", "ec0fe43"].contains(&release) { "Nothing to do" } else { "1 to replace" };
+    assert!(text.contains(expected), "{text}");
 
     let [began, ended] = ["stacks/began", "stacks/ended"].map(|file| fs::read_to_string(cluster.path(file)).unwrap());
     let range = ["--since", began.trim(), "--until", ended.trim()];
@@ -83,14 +85,36 @@ fn has_its_written_volume(cluster: &Cluster) {
     cluster.ok(&["rm", "--force", "--volumes", "written"]);
 }
 
+/// Checks what releases after ec0fe438 store: snapshots, a copy of project files, and the fallback of a failed update.
+fn has_its_snapshots(cluster: &Cluster) {
+    assert_eq!(sh(cluster, "fallback/web", "pidof httpd | wc -l | grep 1"), "1\n", "it runs the version that worked");
+    assert_eq!(sh(cluster, "snapshots/app", "cat /uploads/page /uploads/new"), "copied\nuploaded\n");
+    assert_eq!(sh(cluster, "snapshots/db", "cat /data/rows"), "latest\n");
+    let text = cluster.ok(&["apply", "--detach", &cluster.path("stacks/snapshots/compose.yaml").to_string_lossy()]);
+    // f296b782 did not store `pids_limit: -1`, so that is a change, but none that restarts a replica.
+    assert!(text.contains("Plan: 0 to start, 0 to replace, 0 to stop"), "{text}");
+    cluster.ok(&["volume", "revert", "--yes", "snapshots_data.snapshot-named"]);
+    assert_eq!(sh(cluster, "snapshots/db", "cat /data/rows"), "named\n");
+    cluster.ok(&["rollback", "--data", "--yes", "--settle=1s", "snapshots", "1"]);
+    assert_eq!(sh(cluster, "snapshots/db", "echo $VERSION; cat /data/rows"), "1\nfirst\n");
+    cluster.ok(&["rm", "--force", "--volumes", "snapshots"]);
+    // The named snapshot, and the data that the reverts have replaced, are kept without their volume.
+    for copy in cluster.ok(&["volume", "ls", "-q"]).lines().filter(|name| name.starts_with("snapshots_data.")) {
+        cluster.ok(&["volume", "rm", copy]);
+    }
+}
+
 fn runs_the_store(release: &str, mut cluster: Cluster) {
     cluster.start_agent();
     cluster.ok(&["node", "activate", "vm1"]);
+    if !["89596bf", "5a6555b", "d792608", "ec0fe43"].contains(&release) {
+        has_its_snapshots(&cluster);
+    }
     if !["89596bf", "5a6555b", "d792608"].contains(&release) {
         has_its_written_volume(&cluster);
     }
     if !["89596bf", "5a6555b"].contains(&release) {
-        has_its_history(&cluster);
+        has_its_history(release, &cluster);
     }
     if release != "89596bf" {
         runs_the_shards_and_containers(&cluster);

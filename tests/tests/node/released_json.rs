@@ -80,7 +80,7 @@ fn json_has_every_field_that_it_had() {
     });
     run(&["cluster", "init", "--no-agent", "--advertise", "127.0.0.1:7640"]);
     wait::until("the controller to lead its cluster", || {
-        let answer = attempt(&["user", "add", "ann", "--role", "viewer", "--save-as", "lab"]);
+        let answer = attempt(&["user", "add", "ann", "--role", "viewer", "--until=2099-01-01", "--save-as", "lab"]);
         if answer.code == 0 { Ok(()) } else { Err(answer) }
     });
     run(&["context", "set", "lab", "--at", "127.0.0.1:7640"]);
@@ -177,6 +177,12 @@ fn json_has_every_field_that_it_had() {
     look(&["stats", "--no-stream", "--nodes"]);
     look(&["stats", "--since=1h", "--nodes"]);
     look(&["stats", "--since=1h", "a/web"]);
+    // Features added after ec0fe438: snapshots.
+    let snapshots = store.replace("/store/compose", "/snapshots/compose");
+    look(&["plan", &snapshots]);
+    run(&["volume", "snapshot", "shard-1", "named"]);
+    look(&["volume", "inspect", "shard-1.snapshot-named"]);
+    run(&["volume", "rm", "shard-1.snapshot-named"]);
     // The exit code depends on the host.
     let check = attempt(&["cluster", "check", "-o", "json", "--skip=disk-sync"]);
     fields("cluster check", &serde_json::from_str(&check.stdout).expect("JSON"), &mut found);
@@ -184,7 +190,7 @@ fn json_has_every_field_that_it_had() {
     fields("image inspect", &serde_json::from_str(&image).expect("JSON"), &mut found);
 
     // The file paths differ between runs.
-    let paths = [(&*file, "FILE"), (&*store, "STORE"), (&keys, "KEYS"), (&shards, "SHARDS")];
+    let paths = [(&*file, "FILE"), (&*store, "STORE"), (&keys, "KEYS"), (&shards, "SHARDS"), (&snapshots, "SNAPSHOTS")];
     let unnamed = |field: String| paths.iter().fold(field, |field, (path, name)| field.replace(path, name));
     let found: BTreeSet<String> = found.into_iter().map(unnamed).collect();
     if let Some(record) = std::env::var_os("ROSTER_RECORD") {
