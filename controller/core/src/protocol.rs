@@ -9,7 +9,7 @@ use roster_model::feature::Feature;
 /// Raise the upper bound when a message or command that older controllers do not know, or interpret differently, would
 /// break a guarantee. Keep the previous version for one release, to allow rolling upgrades; until every controller in
 /// the state supports the new version, propose nothing that needs it.
-pub const PROTOCOLS: RangeInclusive<u32> = 1..=8;
+pub const PROTOCOLS: RangeInclusive<u32> = 1..=9;
 
 /// The version that added most [`Feature`]s that specs use, `environment_unset`, and the stored
 /// history of updates.
@@ -134,6 +134,9 @@ pub const FALLBACK: u32 = 8;
 
 /// The version that added snapshots, the reasons of copies, and reverts to a copy on any node.
 pub const SNAPSHOTS: u32 = 8;
+
+/// The version that added `unlimited_pids` to specs.
+pub const UNLIMITED_PIDS: u32 = 9;
 
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use roster_controller_core::{
-    protocol::{JOURNALD, PLAIN},
+    protocol::{JOURNALD, PLAIN, UNLIMITED_PIDS},
     state::{
         ClusterState, Hold, Service,
         command::{Command, ContainerChange},
@@ -81,6 +81,7 @@ pub(super) async fn creation(
         extensions: given.extensions,
         expose: given.expose,
         log_limits: given.log_limits,
+        unlimited_pids: given.unlimited_pids,
         task: given.task,
         endpoint_mode: EndpointMode::Replicas,
         placement: Placement { constraints: given.placement.constraints, ..Placement::default() },
@@ -127,6 +128,10 @@ pub(super) async fn creation(
     if spec.log_limits.journald && !state.controllers_support(JOURNALD) {
         spec.log_limits.journald = false;
         warnings.push("the log driver journald is ignored, because a controller runs an earlier release".to_owned());
+    }
+    if spec.unlimited_pids && !state.controllers_support(UNLIMITED_PIDS) {
+        spec.unlimited_pids = false;
+        warnings.push("the default process limit applies, because a controller runs an earlier release".to_owned());
     }
     spec.placement.constraints = vec![on_node(&node)];
     let name = match request.name {

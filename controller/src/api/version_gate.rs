@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use roster_controller_core::{
-    protocol::{DATA, JOURNALD, PLAIN, PROJECT_FILES, SNAPSHOTS, WRITTEN_VOLUMES, needed_for},
+    protocol::{DATA, JOURNALD, PLAIN, PROJECT_FILES, SNAPSHOTS, UNLIMITED_PIDS, WRITTEN_VOLUMES, needed_for},
     state::{ClusterState, Service},
 };
 use roster_model::{
@@ -82,6 +82,7 @@ pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result
             spec.project_sources.clear();
         }
         spec.log_limits.journald &= state.controllers_support(JOURNALD);
+        spec.unlimited_pids &= state.controllers_support(UNLIMITED_PIDS);
         // Earlier releases did not store that a service is a job. That alone does not count as a change.
         let stored = state.services.get(&ServiceId::new(stack.name.clone(), name.clone()));
         let is_same =

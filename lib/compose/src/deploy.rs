@@ -30,6 +30,7 @@ const MAX_ATTEMPTS: u64 = 1_000_000;
 pub(super) struct Deploy {
     pub(super) labels: BTreeMap<String, String>,
     pub(super) resources: Resources,
+    pub(super) unlimited_pids: bool,
     pub(super) update: UpdatePolicy,
     pub(super) restart: RestartPolicy,
     pub(super) placement: Placement,
@@ -78,7 +79,7 @@ fn policies(
         deploy.labels = labels(context, node);
     }
     if let Some(node) = fields.get("resources") {
-        deploy.resources = resources(context, node);
+        resources(context, node, deploy);
     }
     if let Some(node) = fields.get("update_config") {
         deploy.update = update(context, node, &UPDATE_CONFIG);
@@ -166,11 +167,12 @@ fn mode(context: &mut Context<'_>, service: &Fields<'_>, deploy: Option<&Fields<
     }
 }
 
-fn resources(context: &mut Context<'_>, node: &Node) -> Resources {
-    let mut resources = Resources::default();
-    let Some(fields) = context.fields(node, &RESOURCES) else { return resources };
+fn resources(context: &mut Context<'_>, node: &Node, deploy: &mut Deploy) {
+    let resources = &mut deploy.resources;
+    let Some(fields) = context.fields(node, &RESOURCES) else { return };
     let limits = fields.get("limits").and_then(|node| context.fields(node, &LIMITS));
     if let Some(fields) = &limits {
+        deploy.unlimited_pids = fields.get("pids").is_some_and(is_unlimited);
         resources.limits = Limits {
             nano_cpus: fields.get("cpus").and_then(|node| cpus(context, node, "cpus")),
             memory: fields.get("memory").and_then(|node| memory(context, node, "memory")),
@@ -180,7 +182,7 @@ fn resources(context: &mut Context<'_>, node: &Node) -> Resources {
         };
     }
     let Some(fields) = fields.get("reservations").and_then(|node| context.fields(node, &RESERVATIONS)) else {
-        return resources;
+        return;
     };
     resources.reservations = Reservations {
         nano_cpus: fields.get("cpus").and_then(|node| cpus(context, node, "cpus")),
@@ -202,7 +204,6 @@ fn resources(context: &mut Context<'_>, node: &Node) -> Resources {
         }
         problem.help("reserve at most the limit");
     }
-    resources
 }
 
 /// As in Docker, zero means no limit.
@@ -224,13 +225,14 @@ pub(super) fn memory(context: &mut Context<'_>, node: &Node, key: &str) -> Optio
     Some(value).filter(|value| *value > 0)
 }
 
-/// `-1` and `0` set no limit, so the node's default applies.
+/// Whether the value is -1, which removes the node's default process limit.
+pub(super) fn is_unlimited(pids: &Node) -> bool {
+    matches!(&pids.value, Value::Scalar { text, .. } if text == "-1")
+}
+
+/// `None` for -1 and 0.
 pub(super) fn pids(context: &mut Context<'_>, node: &Node, key: &str) -> Option<u64> {
-    if context.text(node, key)? == "-1" {
-        // Storing it would change the spec of a released file, and so restart its containers.
-        context
-            .warning(node.span, format!("`{key}: -1` keeps the node's default process limit"))
-            .help("for a higher limit, write a number");
+    if is_unlimited(node) {
         return None;
     }
     context.integer(node, key, 0..=MAX_PIDS).filter(|pids| *pids > 0)

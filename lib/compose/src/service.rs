@@ -73,6 +73,8 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
     }
     let mut resources = deploy.resources;
     limits::read(context, &fields, &mut resources);
+    let unlimited_pids = resources.limits.pids.is_none()
+        && (deploy.unlimited_pids || fields.get("pids_limit").is_some_and(deploy::is_unlimited));
     let pull_policy = ignored_keys::read(context, &fields);
     let rights = rights::read(context, &fields);
     let environment = environment::read(context, &fields);
@@ -137,6 +139,7 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
         project_sources: Default::default(),
         expose: Default::default(),
         log_limits: super::logging::limits(context, &fields),
+        unlimited_pids,
         mode,
         restart: deploy.restart,
         update: deploy.update,

@@ -236,8 +236,7 @@ fn deploy_scale_and_network_modes() {
     let limits =
         service("deploy: {resources: {limits: {cpus: '0.25', memory: 1.5g, pids: 100}}}").task.resources.limits;
     assert_eq!((limits.nano_cpus, limits.memory, limits.pids), (Some(250_000_000), Some(3 << 29), Some(100)));
-    let none =
-        service_with_warnings("deploy: {resources: {limits: {cpus: 0, memory: 0, pids: -1}}}").task.resources.limits;
+    let none = service("deploy: {resources: {limits: {cpus: 0, memory: 0, pids: -1}}}").task.resources.limits;
     assert_eq!(none, Default::default());
 }
 

@@ -8,7 +8,10 @@ pub(crate) mod swarm;
 
 use std::time::Duration;
 
-use roster_model::time::Timestamp;
+use roster_model::{
+    spec::{Limits, ServiceSpec},
+    time::Timestamp,
+};
 
 /// Go's zero time, for something that has not happened.
 pub(crate) const NEVER: &str = "0001-01-01T00:00:00Z";
@@ -28,4 +31,8 @@ pub(crate) fn seconds(time: Timestamp) -> u64 {
 
 fn duration(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}
+
+fn pids_limit(spec: &ServiceSpec, limits: &Limits) -> Option<i64> {
+    limits.pids.map(u64::cast_signed).or(spec.unlimited_pids.then_some(-1))
 }

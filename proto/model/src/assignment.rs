@@ -53,6 +53,9 @@ pub struct Assignment {
     pub depends_on: BTreeSet<ServiceName>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub log_limits: LogLimits,
+    /// The node's default process limit does not apply.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unlimited_pids: bool,
     /// The name of the plain container that it is a run of, for the journal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container: Option<ContainerName>,
@@ -143,6 +146,7 @@ impl Assignment {
             identities: BTreeMap::new(),
             depends_on: BTreeSet::new(),
             log_limits: LogLimits::default(),
+            unlimited_pids: false,
             container: None,
             restarts: 0,
             restart_policy: None,

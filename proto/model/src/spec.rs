@@ -126,6 +126,10 @@ pub struct ServiceSpec {
     /// the key, and an unchanged file must not replace their containers.
     #[serde(default, skip_serializing_if = "is_default")]
     pub log_limits: LogLimits,
+    /// `pids_limit: -1`: the node's default process limit does not apply. It is outside the task spec for the same
+    /// reason as `log_limits`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unlimited_pids: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -561,6 +565,7 @@ impl ServiceSpec {
             project_sources: BTreeMap::new(),
             expose: BTreeSet::new(),
             log_limits: LogLimits::default(),
+            unlimited_pids: false,
         }
     }
 

@@ -99,6 +99,7 @@ impl From<ServiceSpec> for wire::ServiceSpec {
                 .map(|(source, digest)| (source.display().to_string(), digest))
                 .collect_map(),
             log_limits: log_limits(spec.log_limits),
+            unlimited_pids: spec.unlimited_pids,
             expose: spec.expose.iter().map(ToString::to_string).collect(),
         }
     }
@@ -135,6 +136,7 @@ impl TryFrom<wire::ServiceSpec> for ServiceSpec {
                 .map(|(source, digest)| (source.into(), digest))
                 .collect_map(),
             log_limits: spec.log_limits.map(Into::into).unwrap_or_default(),
+            unlimited_pids: spec.unlimited_pids,
             expose: exposed_ports("expose", &spec.expose)?,
         })
     }

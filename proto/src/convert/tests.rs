@@ -200,6 +200,7 @@ fn a_diff_turns_one_set_into_the_other() {
         .into(),
         depends_on: ["db".parse().unwrap()].into(),
         log_limits: roster_model::spec::LogLimits { max_size: 4096, max_files: 2, journald: true },
+        unlimited_pids: true,
         container: Some("db".parse().unwrap()),
         restarts: 2,
         restart_policy: Some(Default::default()),

@@ -56,6 +56,27 @@ fn a_container_without_a_pids_limit_leaves_processes_for_its_neighbours() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_pids_limit_of_minus_one_leaves_only_the_limit_of_the_node() {
+    let cluster = Cluster::start();
+    cluster.apply(&stack("pool", "sleep 1000", ""));
+    fs::write(parent_cgroup_file(&cluster, "pids", ["pids.max"; 2]), "100").expect("root may set limits");
+    // Earlier releases stored the same spec with and without the key.
+    let pid = || cluster.json(&["ps", "-o", "json"])[0]["pid"].as_u64().expect("the replica runs");
+    let before = pid();
+    cluster.apply(&stack("pool", "sleep 1000", "pids_limit: -1"));
+    assert_eq!(pid(), before);
+
+    cluster.ok(&["restart", "pool/s"]);
+    let fork = "for i in $(seq 60); do sleep 1000 > /dev/null 2>&1 & done";
+    cluster.ok(&["run", "pool/s", "sh", "-c", fork]);
+    cluster.ok(&["exec", "pool/s", "--", "sh", "-c", fork]);
+    let beyond = cluster.rctl(&["exec", "pool/s", "--", "sh", "-c", &format!("{fork}; {fork}")]);
+    assert!(beyond.stderr.contains("fork"), "{beyond:?}");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_node_without_memory_spares_reservations_and_names_its_largest_container() {
     let cluster = Cluster::start();
     cluster.apply(&stack("first", "sleep 1000", ""));

@@ -182,7 +182,7 @@ fn build(contents: &Contents<'_>) -> Result<Spec, BundleError> {
         .oom_score_adj(limits::oom_score_adj(task, contents.budget))
         .build()?;
     process.set_apparmor_profile(rights.apparmor_profile(contents.default_apparmor).map(str::to_owned));
-    let mut resources = limits::resources(&task.resources, contents.devices, contents.budget)?;
+    let mut resources = limits::resources(contents.assignment, contents.devices, contents.budget)?;
     let device_rules = rights::device_rules(rights, contents.devices)?;
     resources.set_devices(Some(device_rules).filter(|rules| !rules.is_empty()));
     let covered = |paths: &[&str]| match rights.privileged || rights.unmasked {

@@ -427,6 +427,7 @@ impl<'a> Edit<'a> {
             let is_same = before.stops_before().eq(service.stops_before()) && before.directories == service.directories;
             if self.state.tracks_data() && !is_same
                 || before.spec.log_limits != service.spec.log_limits
+                || before.spec.unlimited_pids != service.spec.unlimited_pids
                 || self.state.controllers_support(crate::protocol::FALLBACK) && service.awaits_other_listeners(&before)
             {
                 let live = self.state.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());

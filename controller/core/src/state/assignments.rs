@@ -104,6 +104,7 @@ impl ClusterState {
                 BTreeSet::new()
             },
             log_limits: service.spec.log_limits,
+            unlimited_pids: service.spec.unlimited_pids,
             restarts: task.attempt,
             // See `add_restart_policies` and `add_start_settings`.
             restart_policy: None,

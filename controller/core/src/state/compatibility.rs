@@ -17,7 +17,7 @@ use crate::protocol::{
     ACCESS_END, ANONYMOUS_VOLUMES, COLD_START, DATA, FALLBACK, FEATURES, IMAGE_ARCHITECTURES, JOURNALD,
     LARGEST_MEMORY_USER, LATE_RENEWAL, LINKS, LOCAL_PINS, MISSED_TAGS, MOVES, PAST_RUNS, PLAIN, PROBES, PROJECT_FILES,
     REPLACED_CERTIFICATES, RESOURCE_CONDITIONS, SAFE_UPDATES, SNAPSHOTS, STABLE_ADDRESSES, STACK_PROJECTS, SUBNET_POOL,
-    WRITTEN_VOLUMES, needed_for,
+    UNLIMITED_PIDS, WRITTEN_VOLUMES, needed_for,
 };
 
 impl ClusterState {
@@ -97,6 +97,7 @@ impl ClusterState {
                 || self.volume_copies.values().any(|copy| copy.reason != CopyReason::Move)
                 || self.volume_moves.values().any(|moved| moved.reason != CopyReason::Move);
         let needed = [
+            (self.services.values().any(|service| service.spec.unlimited_pids), UNLIMITED_PIDS),
             (needs_snapshots, SNAPSHOTS),
             (needs_fallback, FALLBACK),
             (needs_replaced_certificates, REPLACED_CERTIFICATES),

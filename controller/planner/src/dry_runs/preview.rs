@@ -177,6 +177,11 @@ impl Comparison<'_> {
         if has_new_limits && slots.iter().any(|slot| slot.action == SlotAction::Keep) {
             warnings.push(format!("running replicas keep their log settings until `rctl restart {id}`"));
         }
+        if before.zip(asked).is_some_and(|(old, new)| old.spec.unlimited_pids != new.spec.unlimited_pids)
+            && slots.iter().any(|slot| slot.action == SlotAction::Keep)
+        {
+            warnings.push(format!("running replicas keep their process limit until `rctl restart {id}`"));
+        }
         if asked.is_some_and(|service| service.spec.log_limits.journald) {
             let older = self.before.nodes.keys().filter(|node| !self.before.node_knows(node, Feature::History));
             warnings.extend(

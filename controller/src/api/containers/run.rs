@@ -172,6 +172,7 @@ fn once(of: &ServiceSpec, request: wire::RunRequest) -> Result<ServiceSpec, Stat
     Ok(ServiceSpec {
         expose: Default::default(),
         log_limits: of.log_limits,
+        unlimited_pids: of.unlimited_pids,
         mode: Mode::Replicated { replicas: 1 },
         restart: RestartPolicy { condition: RestartCondition::Never, ..RestartPolicy::default() },
         update: UpdatePolicy::default(),

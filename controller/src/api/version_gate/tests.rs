@@ -41,6 +41,17 @@ fn what_an_earlier_controller_would_drop_is_in_no_state() {
 }
 
 #[test]
+fn unlimited_pids_are_stored_once_all_controllers_support_them() {
+    let service = ServiceSpec { unlimited_pids: true, ..ServiceSpec::of_image("hello:1", 1) };
+    let name = ServiceName::new("web").expect("a name");
+    let stack = StackSpec::of_services(StackName::new("shop").expect("a name"), [(name.clone(), service)].into());
+    for (protocol, expected) in [(UNLIMITED_PIDS - 1, false), (UNLIMITED_PIDS, true)] {
+        let stored = known_to_all(&cluster(protocol), stack.clone()).expect("accepted");
+        assert_eq!(stored.services[&name].unlimited_pids, expected);
+    }
+}
+
+#[test]
 fn no_earlier_controller_joins_once_there_is_what_it_would_drop() {
     let mut state = cluster(FEATURES);
     assert_eq!(state.joinable_protocols(&(1..=FEATURES)), 1..=FEATURES);

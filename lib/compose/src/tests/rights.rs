@@ -95,9 +95,6 @@ fn limits_of_the_service_itself_are_those_of_deploy() {
     let deploy = "deploy: {resources: {limits: {cpus: 0.5, memory: 64m, pids: 10}, reservations: {memory: 32m}}}";
     assert_eq!(plain, resources(deploy));
     assert_eq!(plain, resources(&format!("mem_limit: 64m\n{deploy}")));
-    let (unlimited, warnings) = read_with("services: {web: {image: nginx, pids_limit: -1}}", &[]).unwrap();
-    assert_eq!(unlimited.services.values().next().unwrap().task.resources.limits.pids, None);
-    assert!(format!("{warnings:?}").contains("default process limit"), "{warnings:?}");
     assert_eq!(resources("storage_opt: {size: 1.5G}").limits.disk, Some(3 << 29));
     let controls = |text: &str| resources(text).controls;
     assert_eq!(controls("mem_limit: 64m\nmemswap_limit: 128m").memory_swap, Some(MemorySwap::Bytes(128 << 20)));
@@ -155,4 +152,16 @@ fn what_is_printed_of_a_container_reads_back_as_the_same() {
     let text = to_compose::file("shop", [("web", &written)], &[], &own).to_string();
     let (stack, _) = read_with(&text, &[]).unwrap_or_else(|problems| panic!("{text}\n{problems}"));
     assert_eq!(stack.services.into_values().next(), Some(written));
+}
+
+#[test]
+fn unlimited_pids_are_stored_outside_the_task_spec() {
+    let default = service("pids_limit: 0");
+    assert!(!default.unlimited_pids);
+    for text in ["pids_limit: -1", "deploy: {resources: {limits: {pids: '-1'}}}"] {
+        let spec = service(text);
+        assert!(spec.unlimited_pids, "{text}");
+        assert_eq!(spec.task, default.task, "{text}");
+    }
+    assert_eq!(service("pids_limit: -1\ndeploy: {resources: {limits: {pids: 9}}}"), service("pids_limit: 9"));
 }

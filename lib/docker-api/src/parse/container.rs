@@ -155,6 +155,7 @@ fn host_config(host: &mut Fields, creation: &mut Creation) -> Result<String> {
     kernel(task, host)?;
     resources(task, host)?;
     rights(task, host)?;
+    set_pids_limit(&mut creation.spec, host.get("PidsLimit")?);
     let limits = &mut creation.spec.log_limits;
     creation.warnings.extend(host.object("LogConfig", |log| log_driver(limits, log, "Type", "Config"))?);
     host.allow("VolumeDriver", &["local"])?;
@@ -238,10 +239,15 @@ fn kernel(task: &mut TaskSpec, host: &mut Fields) -> Result<()> {
     Ok(())
 }
 
+/// Clients send 0 if the user has set nothing, so only a negative number removes the default limit.
+pub(super) fn set_pids_limit(spec: &mut ServiceSpec, limit: i64) {
+    spec.task.resources.limits.pids = u64::try_from(limit).ok().filter(|limit| *limit > 0);
+    spec.unlimited_pids = limit < 0;
+}
+
 fn resources(task: &mut TaskSpec, host: &mut Fields) -> Result<()> {
     let (limits, controls) = (&mut task.resources.limits, &mut task.resources.controls);
-    (limits.nano_cpus, limits.memory, limits.pids) =
-        (host.positive("NanoCpus")?, host.positive("Memory")?, host.positive("PidsLimit")?);
+    (limits.nano_cpus, limits.memory) = (host.positive("NanoCpus")?, host.positive("Memory")?);
     limits.disk = host.object("StorageOpt", |it| {
         it.set::<String>("size")?.map(|size| units::bytes(&size).map_err(Error::invalid)).transpose()
     })?;

@@ -13,7 +13,7 @@ use roster_model::{
 use serde_json::Value;
 
 use super::{
-    container::{FindNetwork, capabilities, duration, environment, extra_host, healthcheck, ulimits},
+    container::{FindNetwork, capabilities, duration, environment, extra_host, healthcheck, set_pids_limit, ulimits},
     fields::Fields,
     logging::log_driver,
     mounts::{self, Volumes},
@@ -92,9 +92,11 @@ fn template(service: &mut Service, template: &mut Fields, network: FindNetwork<'
     template.object("ContainerSpec", |it| container(&mut spec.task, &mut service.volumes, it))?;
     networks(&mut spec.task, template, network)?;
     template.object("Resources", |it| {
+        let (nano_cpus, memory, pids) =
+            it.object("Limits", |it| Ok((it.positive("NanoCPUs")?, it.positive("MemoryBytes")?, it.get("Pids")?)))?;
+        set_pids_limit(spec, pids);
         let resources = &mut spec.task.resources;
-        (resources.limits.nano_cpus, resources.limits.memory, resources.limits.pids) = it
-            .object("Limits", |it| Ok((it.positive("NanoCPUs")?, it.positive("MemoryBytes")?, it.positive("Pids")?)))?;
+        (resources.limits.nano_cpus, resources.limits.memory) = (nano_cpus, memory);
         (resources.reservations.nano_cpus, resources.reservations.memory) =
             it.object("Reservations", |it| Ok((it.positive("NanoCPUs")?, it.positive("MemoryBytes")?)))?;
         Ok(())

@@ -171,7 +171,9 @@ fn template(snapshot: &Snapshot, spec: &ServiceSpec, task: &TaskSpec, files: &[F
     let shown = json!({
         "ContainerSpec": container_spec(task, files),
         "Resources": {
-            "Limits": {"NanoCPUs": limits.nano_cpus, "MemoryBytes": limits.memory, "Pids": limits.pids},
+            "Limits": {
+                "NanoCPUs": limits.nano_cpus, "MemoryBytes": limits.memory, "Pids": super::pids_limit(spec, limits),
+            },
             "Reservations": {"NanoCPUs": reservations.nano_cpus, "MemoryBytes": reservations.memory},
         },
         "RestartPolicy": {

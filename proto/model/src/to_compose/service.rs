@@ -35,6 +35,7 @@ pub(super) fn map(spec: &ServiceSpec) -> Mapping {
         project_sources: _,
         expose,
         log_limits,
+        unlimited_pids,
     } = spec;
     let mut out = Mapping::default();
     container::put(&mut out, task, Pins { by_source: pins, by_target: volume_pins });
@@ -45,6 +46,9 @@ pub(super) fn map(spec: &ServiceSpec) -> Mapping {
     if (LogLimits { journald: false, ..*log_limits }) != LogLimits::default() {
         out.put("logging.options.max-size", Entry::size(log_limits.max_size));
         out.put("logging.options.max-file", log_limits.max_files);
+    }
+    if *unlimited_pids && task.resources.limits.pids.is_none() {
+        out.put("deploy.resources.limits.pids", -1_i32);
     }
     put_mode(&mut out, *mode, *job);
     put_restart(&mut out, restart);

@@ -64,6 +64,7 @@ pub(super) fn full_spec() -> ServiceSpec {
     ServiceSpec {
         expose: Default::default(),
         log_limits: roster_model::spec::LogLimits { max_size: 1 << 20, max_files: 5, journald: true },
+        unlimited_pids: true,
         mode: Mode::Replicated { replicas: 3 },
         restart: RestartPolicy {
             condition: RestartCondition::OnFailure,

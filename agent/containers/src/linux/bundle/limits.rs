@@ -10,7 +10,10 @@ use oci_spec::{
         PosixRlimit, PosixRlimitBuilder, PosixRlimitType,
     },
 };
-use roster_model::spec::{BlockIo, MemorySwap, NetworkMode, Resources, TaskSpec};
+use roster_model::{
+    assignment::Assignment,
+    spec::{BlockIo, MemorySwap, NetworkMode, Resources, TaskSpec},
+};
 
 use crate::linux::devices::HostDevices;
 
@@ -53,12 +56,17 @@ fn signed(number: u64) -> i64 {
 }
 
 pub(super) fn resources(
-    wanted: &Resources,
+    assignment: &Assignment,
     devices: &HostDevices,
     budget: Budget,
 ) -> Result<LinuxResources, OciSpecError> {
     let mut resources = LinuxResources::default();
-    if let Some(pids) = wanted.limits.pids.or(budget.processes.map(|total| total.div_ceil(PROCESS_DIVISOR))) {
+    let wanted = &assignment.spec.resources;
+    let default_pids = match budget.processes {
+        Some(total) if !assignment.unlimited_pids => Some(total.div_ceil(PROCESS_DIVISOR)),
+        _ => None,
+    };
+    if let Some(pids) = wanted.limits.pids.or(default_pids) {
         resources.set_pids(Some(LinuxPidsBuilder::default().limit(signed(pids)).build()?));
     }
     let memory = memory(wanted)?;

@@ -106,6 +106,14 @@ fn swap_defaults_to_twice_the_memory_limit() {
 }
 
 #[test]
+fn only_a_negative_pids_limit_removes_the_default() {
+    for (sent, expected) in [(-1, (None, true)), (0, (None, false)), (7, (Some(7), false))] {
+        let spec = with_host(json!({"PidsLimit": sent})).unwrap().spec;
+        assert_eq!((spec.task.resources.limits.pids, spec.unlimited_pids), expected);
+    }
+}
+
+#[test]
 fn log_settings_apply_or_cause_a_warning() {
     let log = |driver| with_host(json!({"LogConfig": {"Type": driver, "Config": {"max-file": "2"}}})).unwrap();
     assert_eq!(log("journald").spec.log_limits, LogLimits { journald: true, max_files: 2, ..LogLimits::default() });
