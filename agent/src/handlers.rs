@@ -12,6 +12,7 @@ mod listeners;
 mod logs;
 mod processes;
 mod push;
+mod reservations;
 mod save;
 mod signal;
 mod stats;
@@ -89,8 +90,11 @@ impl Handlers for HostHandlers {
         self.images.set_peer_source(elsewhere);
     }
 
-    async fn keep_history(&self, wanted: watch::Receiver<reconcile::Wanted>) -> Infallible {
-        self.history.keep(&self.runtime, wanted).await
+    async fn run_background_work(&self, wanted: watch::Receiver<reconcile::Wanted>) -> Infallible {
+        tokio::select! {
+            never = self.history.keep(&self.runtime, wanted.clone()) => never,
+            never = reservations::monitor(self.runtime.reservation_monitor(), wanted) => never,
+        }
     }
 
     async fn logs(

@@ -108,9 +108,9 @@ pub async fn run<R: Runtime, S: Handlers>(
     let (settled_here, settled) = watch::channel(Settled::default());
     let (applied_here, applied) = watch::channel(Version(0));
     let source = scrape::Source { node: config.node.clone(), wanted: wanted_here.clone(), handlers: services.clone() };
-    let history = {
+    let background = {
         let (services, wanted) = (services.clone(), wanted_here.clone());
-        shutdown.run_until_cancelled(async move { services.keep_history(wanted).await })
+        shutdown.run_until_cancelled(async move { services.run_background_work(wanted).await })
     };
     let reconciler = Reconciler::new(Parts {
         runtime,
@@ -165,7 +165,7 @@ pub async fn run<R: Runtime, S: Handlers>(
         }
     };
     let ((), (), (), None, scraped) =
-        tokio::join!(reconciler.run(shutdown.clone()), sessions.run(shutdown.clone()), written, history, scrapes);
+        tokio::join!(reconciler.run(shutdown.clone()), sessions.run(shutdown.clone()), written, background, scrapes);
     info!("agent stopped; its containers keep running");
     scraped.map_err(RunError::MetricsServer)
 }

@@ -66,6 +66,7 @@ pub use self::{
     apparmor::has_default_apparmor,
     containers::{
         Seen,
+        reservations::ReservationMonitor,
         snapshot_pause::{PauseError, SnapshotPause},
     },
     volumes::{ImportMode, Source, VolumeError, VolumeMoves, Wanted as WantedVolume, WriteScanner},
@@ -339,6 +340,10 @@ impl LinuxRuntime {
     /// Freezes the containers that can write to the volumes, for at most `limit`. Blocks.
     pub fn pause_writers(&self, volumes: Vec<VolumeName>, limit: Duration) -> Result<SnapshotPause, PauseError> {
         Arc::clone(&self.containers).pause_writers(volumes, limit)
+    }
+
+    pub fn reservation_monitor(&self) -> ReservationMonitor {
+        ReservationMonitor::new(Arc::clone(&self.containers))
     }
 
     pub fn volume_moves(&self) -> VolumeMoves {

@@ -37,8 +37,8 @@ pub trait Handlers: Send + Sync + 'static {
     /// Called when a session with the leader starts, and with `None` when it ends.
     fn connected(&self, controller: Option<DispatchClient<Channel>>);
 
-    /// Samples resource usage and deletes old logs, for as long as the agent runs.
-    fn keep_history(&self, wanted: watch::Receiver<Wanted>) -> impl Future<Output = Infallible> + Send;
+    /// Samples resource usage, deletes old logs, and monitors memory reservations.
+    fn run_background_work(&self, wanted: watch::Receiver<Wanted>) -> impl Future<Output = Infallible> + Send;
 
     /// Sends the log lines that match the query and, with `follow`, new lines until the container exits.
     fn logs(

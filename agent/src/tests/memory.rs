@@ -353,7 +353,7 @@ impl MemoryServices {
 impl Handlers for MemoryServices {
     fn connected(&self, _controller: Option<DispatchClient<Channel>>) {}
 
-    async fn keep_history(
+    async fn run_background_work(
         &self,
         _: tokio::sync::watch::Receiver<crate::reconcile::Wanted>,
     ) -> std::convert::Infallible {

@@ -111,6 +111,54 @@ fn a_node_without_memory_spares_reservations_and_names_its_largest_container() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_reservation_protects_a_worker_pool_only_while_the_pool_is_within_it() {
+    let mut cluster = Cluster::start();
+    cluster.apply(&stack("small", "sleep 1000", ""));
+    let total = parent_cgroup_file(&cluster, "memory", ["memory.limit_in_bytes", "memory.max"]);
+    fs::write(total, "300M").expect("root may set limits");
+    let worker = "dd if=/dev/zero bs=16M count=1 | (head -c 1 > /dev/null; echo >> /started; sleep 1000)";
+    cluster.apply(&stack("modest", "sleep 1000", "mem_reservation: 32m"));
+    cluster.apply(&stack("explicit", worker, "mem_reservation: 8m\n    oom_score_adj: 333"));
+    let pool = format!(
+        "mkfifo /grow; for n in 5 20; do cat /grow; for i in $$(seq $$n); do {worker} & done; done; sleep 1000"
+    );
+    cluster.apply(&stack("pool", &pool, "mem_reservation: 60m"));
+    let pids =
+        ["small", "modest", "explicit", "pool"].map(|name| cluster.json(&["ps", "-o", "json", name])[0]["pid"].clone());
+    let scores = || {
+        pids.each_ref().map(|pid| fs::read_to_string(format!("/proc/{pid}/oom_score_adj")).expect("the container runs"))
+    };
+    let until_scores = |expected: &[String; 4]| {
+        wait::until("the scores to change", || if scores() == *expected { Ok(()) } else { Err(scores()) });
+    };
+    let within = scores();
+    let mut beyond = within.clone();
+    beyond[3].clone_from(&within[0]);
+    assert_ne!(within, beyond);
+
+    // The next agent must take over the running containers.
+    cluster.kill_agent();
+    cluster.start_agent();
+    let pool_root = PathBuf::from(format!("/proc/{}/root", pids[3]));
+    wait::until("the pool to start", || fs::metadata(pool_root.join("grow")));
+    for workers in [5, 25] {
+        fs::write(pool_root.join("grow"), "").expect("the pool runs");
+        wait::until("the workers to allocate or be killed", || match fs::read(pool_root.join("started")) {
+            Ok(lines) if lines.len() == workers => Ok(()),
+            other => Err(other),
+        });
+        until_scores(&beyond);
+    }
+    wait::until("the workers to be stopped", || {
+        let output = cluster.rctl(&["exec", "pool/s", "--", "sh", "-c", "kill $(pidof dd)"]);
+        if output.code == 0 { Ok(()) } else { Err(output) }
+    });
+    until_scores(&within);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_container_that_fills_the_disk_of_both_daemons_can_be_removed() {
     let (mut cluster, directory) = daemons_on_one_disk("200m");
     let until_full = |expected: bool| {

@@ -26,6 +26,7 @@ mod links;
 pub mod plain;
 mod preflight;
 mod removal;
+pub(super) mod reservations;
 mod secret_variables;
 mod sent_files;
 pub(super) mod snapshot_pause;

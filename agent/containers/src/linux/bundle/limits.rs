@@ -43,12 +43,27 @@ pub struct Budget {
     pub agent_oom_score: i32,
 }
 
-/// The OOM killer adds this value to a process's usage, in thousandths of the memory. Subtracting the reservation
-/// therefore ranks processes by how far they exceed it.
+impl Budget {
+    /// The OOM killer adds this value to a process's usage, in thousandths of the memory. Subtracting the reservation
+    /// therefore ranks a process within it below all processes without one.
+    fn oom_score(self, reservation: Option<u64>) -> i32 {
+        let reserved = reservation.unwrap_or(0).saturating_mul(1000).div_ceil(self.memory.max(1));
+        let reserved = i32::try_from(reserved).unwrap_or(i32::MAX).min(OOM_SCORE_MARGIN - 1);
+        (self.agent_oom_score + OOM_SCORE_MARGIN).clamp(0, MAX_OOM_SCORE) - reserved
+    }
+
+    /// The new score of a running process, if it needs one. `reservation` is `None` while its container exceeds it.
+    /// A score that no reservation can give was set by the process itself, and stays.
+    pub(in crate::linux) fn corrected_oom_score(self, current: i32, reservation: Option<u64>) -> Option<i32> {
+        let defaults = self.oom_score(Some(u64::MAX))..=self.oom_score(None);
+        let score = self.oom_score(reservation);
+        (score != current && defaults.contains(&current)).then_some(score)
+    }
+}
+
+/// The score with which a container starts.
 pub(super) fn oom_score_adj(task: &TaskSpec, budget: Budget) -> i32 {
-    let reserved = task.resources.reservations.memory.unwrap_or(0).saturating_mul(1000).div_ceil(budget.memory.max(1));
-    let reserved = i32::try_from(reserved).unwrap_or(i32::MAX).min(OOM_SCORE_MARGIN - 1);
-    task.kernel.oom_score_adj.unwrap_or((budget.agent_oom_score + OOM_SCORE_MARGIN).clamp(0, MAX_OOM_SCORE) - reserved)
+    task.kernel.oom_score_adj.unwrap_or(budget.oom_score(task.resources.reservations.memory))
 }
 
 fn signed(number: u64) -> i64 {

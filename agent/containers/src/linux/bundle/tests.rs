@@ -270,3 +270,14 @@ fn a_reservation_lowers_the_oom_score() {
         );
     }
 }
+
+#[test]
+fn only_default_oom_scores_are_corrected() {
+    let budget = Budget { memory: 1000 << 20, processes: None, agent_oom_score: -500 };
+    for (current, within, beyond) in
+        [(-100, None, Some(0)), (0, Some(-100), None), (-499, Some(-100), Some(0)), (-500, None, None), (1, None, None)]
+    {
+        assert_eq!(budget.corrected_oom_score(current, Some(100 << 20)), within, "{current}");
+        assert_eq!(budget.corrected_oom_score(current, None), beyond, "{current}");
+    }
+}

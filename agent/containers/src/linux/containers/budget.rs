@@ -1,6 +1,9 @@
 //! Measures the memory and the processes that a host's containers may use together, and keeps processes for the host.
 
-use std::{fs, io, path::Path};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 use nix::sys::sysinfo::sysinfo;
 
@@ -19,12 +22,9 @@ impl Containers {
         let unknown = |error: io::Error| failed("read the host's limits".to_owned(), error);
         let mut memory = sysinfo().map_err(|errno| unknown(errno.into()))?.ram_total();
         let mut processes = max_processes().map_err(unknown)?;
-        for directory in self.hierarchies.dirs(&self.parent()).map_err(|error| unknown(io::Error::other(error)))?.0 {
-            for cgroup in directory.ancestors().take_while(|path| path.starts_with("/sys/fs/cgroup")) {
-                let memory_file = if self.hierarchies.is_v2() { "memory.max" } else { "memory.limit_in_bytes" };
-                memory = memory.min(read_limit(&cgroup.join(memory_file)).map_err(unknown)?);
-                processes = processes.min(read_limit(&cgroup.join("pids.max")).map_err(unknown)?);
-            }
+        for cgroup in self.ancestor_cgroups().map_err(unknown)? {
+            memory = memory.min(read_limit(&cgroup.join(self.memory_limit_file())).map_err(unknown)?);
+            processes = processes.min(read_limit(&cgroup.join("pids.max")).map_err(unknown)?);
         }
         // With cgroup v1, the runtime requires the pids controller anyway.
         let can_limit = !self.hierarchies.is_v2()
@@ -34,6 +34,17 @@ impl Containers {
             processes: can_limit.then_some(processes),
             agent_oom_score: own_oom_score().map_err(unknown)?,
         })
+    }
+
+    /// The cgroups above the containers, in all hierarchies.
+    pub(super) fn ancestor_cgroups(&self) -> io::Result<Vec<PathBuf>> {
+        let parents = self.hierarchies.dirs(&self.parent()).map_err(io::Error::other)?.0;
+        let ancestors = parents.iter().flat_map(|parent| parent.ancestors());
+        Ok(ancestors.filter(|path| path.starts_with("/sys/fs/cgroup")).map(Path::to_owned).collect())
+    }
+
+    pub(super) fn memory_limit_file(&self) -> &'static str {
+        if self.hierarchies.is_v2() { "memory.max" } else { "memory.limit_in_bytes" }
     }
 
     /// Limits the parent cgroup, which exists once a container has started. Otherwise several containers that each
@@ -60,7 +71,7 @@ fn max_processes() -> io::Result<u64> {
 }
 
 /// Returns `u64::MAX` if there is no limit.
-fn read_limit(path: &Path) -> io::Result<u64> {
+pub(super) fn read_limit(path: &Path) -> io::Result<u64> {
     match fs::read_to_string(path) {
         Ok(text) if text.trim() == "max" => Ok(u64::MAX),
         Ok(text) => text.trim().parse().map_err(io::Error::other),
