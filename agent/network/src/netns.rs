@@ -37,12 +37,13 @@ pub(super) struct Netns {
 pub(super) type Settings = &'static [(&'static str, &'static str)];
 
 /// Sysctls for a container on the bridge. As in Docker, non-root processes may ping and listen on ports below 1024,
-/// because the ports are the container's own. IPv6 is off because nothing would route it.
+/// because the ports are the container's own. Only loopback has IPv6, because nothing would route it.
 pub(super) const ON_BRIDGE: Settings = &[
     ("ipv4/ip_unprivileged_port_start", "0"),
     ("ipv4/ping_group_range", "0 2147483647"),
     ("ipv6/conf/all/disable_ipv6", "1"),
     ("ipv6/conf/default/disable_ipv6", "1"),
+    ("ipv6/conf/lo/disable_ipv6", "0"),
 ];
 
 /// Sysctls for a container behind the router. `route_localnet` lets packets for 127.0.0.11 leave the container. On a
@@ -53,6 +54,7 @@ pub(super) const ON_NETWORKS: Settings = &[
     ("ipv4/conf/all/route_localnet", "1"),
     ("ipv6/conf/all/disable_ipv6", "1"),
     ("ipv6/conf/default/disable_ipv6", "1"),
+    ("ipv6/conf/lo/disable_ipv6", "0"),
 ];
 
 /// Opens the named namespace, or creates it with these sysctls.

@@ -139,3 +139,34 @@ fn a_standalone_network_joins_stacks_and_cannot_be_removed_while_in_use() {
     cluster.ok(&["network", "rm", "shared"]);
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn containers_have_ipv6_loopback_and_localhost_stays_ipv4() {
+    if !std::path::Path::new("/proc/net/if_inet6").exists() {
+        roster_util::testing::skip("needs a kernel with IPv6");
+        return;
+    }
+    let cluster = Cluster::start();
+    cluster.apply(
+        "
+name: loopback
+x-service: &service {image: roster-hello, init: true, stop_grace_period: 1s}
+services:
+  routed: *service
+  bridged: {<<: *service, network_mode: bridge}
+  disabled: {<<: *service, sysctls: {net.ipv6.conf.all.disable_ipv6: 1}}
+",
+    );
+    let interfaces = |service| cluster.ok(&["exec", service, "cat", "/proc/net/if_inet6"]).lines().count();
+    for service in ["routed", "bridged"] {
+        for (port, server, client) in [(81, "[::1]", "[::1]"), (82, "0.0.0.0", "localhost")] {
+            let script = format!("httpd -h /etc -p '{server}:{port}' && wget -q -O - 'http://{client}:{port}/hosts'");
+            assert!(cluster.ok(&["exec", service, "sh", "-c", &script]).contains("localhost"));
+        }
+        assert_eq!(cluster.ok(&["exec", service, "grep", "localhost", "/etc/hosts"]), "127.0.0.1\tlocalhost\n");
+        assert_eq!(interfaces(service), 1);
+    }
+    assert_eq!(interfaces("disabled"), 0);
+    cluster.down();
+}

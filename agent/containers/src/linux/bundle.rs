@@ -452,7 +452,7 @@ fn annotations(contents: &Contents<'_>) -> HashMap<String, String> {
     annotations
 }
 
-/// Whether the spec enables IPv6, at least on loopback. It is disabled by default in a container's network namespace.
+/// Whether the spec's sysctls explicitly enable IPv6, at least on loopback.
 pub fn turns_ipv6_on(task: &TaskSpec) -> bool {
     let is_switch = |name: &str| {
         let name = name.replace('/', ".");

@@ -66,12 +66,12 @@ impl Files {
             ),
             // No DNS server is reachable here, so only names in the hosts file resolve.
             Network::None => {
-                let has_ipv6 = Path::new(IPV6_ADDRESSES).exists();
-                (hosts::own(&hostname, names, &[], Ipv4Addr::LOCALHOST, has_ipv6), resolv_conf(false, None)?)
+                let list_ipv6 = Path::new(IPV6_ADDRESSES).exists();
+                (hosts::own(&hostname, names, &[], Ipv4Addr::LOCALHOST, list_ipv6), resolv_conf(false, None)?)
             }
             Network::Path { addresses, endpoints, host, resolv_conf, .. } => {
-                let has_ipv6 = bundle::turns_ipv6_on(&assignment.spec);
-                let own = hosts::own(&hostname, names, addresses, *host, has_ipv6);
+                let list_ipv6 = bundle::turns_ipv6_on(&assignment.spec);
+                let own = hosts::own(&hostname, names, addresses, *host, list_ipv6);
                 (own + &hosts::service_entries(&hostname, names, endpoints), (*resolv_conf).to_owned())
             }
             Network::Shared { files, .. } => {

@@ -12,9 +12,10 @@ use roster_model::spec::{ExtraHost, HostAddress, Names};
 const OWN_NAME: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
 /// The hosts file of a container with its own network namespace. `host` is the address of `host-gateway`.
-pub(super) fn own(hostname: &str, names: &Names, addresses: &[Ipv4Addr], host: Ipv4Addr, has_ipv6: bool) -> String {
-    // Omit `::1` without IPv6, because programs that try it first for `localhost` would fail.
-    let ipv6 = match has_ipv6 {
+pub(super) fn own(hostname: &str, names: &Names, addresses: &[Ipv4Addr], host: Ipv4Addr, list_ipv6: bool) -> String {
+    // Having `::1` is no reason to list it. Programs that use only the first address of `localhost` would then miss
+    // servers and clients that use IPv4.
+    let ipv6 = match list_ipv6 {
         true => {
             "::1\tlocalhost ip6-localhost ip6-loopback\nfe00::0\tip6-localnet\nff02::1\tip6-allnodes\n\
              ff02::2\tip6-allrouters\n"
