@@ -2,6 +2,7 @@
 
 mod file;
 mod node;
+mod privileges;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -104,7 +105,10 @@ async fn diagnose(client: &Client, filter: wire::Filter, tasks: &[Task]) -> Resu
             None if view.hold == Some(RolloutHold::Failed) => diagnosis::failure_of_update(client, view).await,
             None => None,
         };
-        text.extend(failure.map(|failure| render::diagnosis::failure(&failure, now())));
+        if let Some(failure) = failure {
+            text += &render::diagnosis::failure(&failure, now());
+            text.extend(privileges::hint(&view.spec.task, &failure.lines));
+        }
     }
     text.extend(
         diagnosis::port_mismatches(client, &services, tasks)

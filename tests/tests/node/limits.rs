@@ -263,3 +263,18 @@ fn a_container_that_floods_its_log_neither_fills_the_disk_nor_blocks_others() {
     assert!(cluster.tasks().iter().all(|task| task["state"] == "Running" && task["restarts"] == 0));
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn why_names_no_new_privileges_when_a_setuid_program_fails() {
+    let cluster = Cluster::start();
+    let spec = cluster.spec(
+        "name: setuid\nservices: {s: {image: roster-hello, user: '1000', restart: 'no', command: [busybox, su]}}",
+    );
+    cluster.ok(&["apply", "--detach", &spec.to_string_lossy()]);
+    wait::until("the hint", || {
+        let text = cluster.ok(&["why", "setuid/s"]);
+        if text.contains("no-new-privileges:false") { Ok(()) } else { Err(text) }
+    });
+    cluster.down();
+}
