@@ -78,7 +78,7 @@ impl Bridge {
     }
 
     /// Whether the host forwards the containers' traffic and routes to them through their bridge.
-    fn is_reachable(&self) -> bool {
+    pub(crate) fn is_reachable(&self) -> bool {
         let subnet = self.config.subnet;
         self.settings().iter().all(|setting| is_on(setting).is_ok_and(|is_on| is_on))
             && source_toward(subnet.first()) == Some(subnet.gateway())

@@ -34,6 +34,7 @@ mod faults;
 mod firewall;
 pub mod host;
 mod host_firewall;
+mod host_routes;
 mod ifname;
 mod ipam;
 mod ipv6;

@@ -6,6 +6,7 @@
 mod fdb;
 mod filters;
 mod removals;
+mod routes;
 pub(crate) mod synchronous;
 mod tunnel;
 
@@ -35,7 +36,9 @@ use rtnetlink::{
 };
 use tokio::sync::Mutex;
 
-pub(super) use self::{fdb::TunnelEntries, filters::Direction, removals::Removals, tunnel::NETWORK_ID};
+pub(super) use self::{
+    fdb::TunnelEntries, filters::Direction, removals::Removals, routes::MAIN_TABLE, tunnel::NETWORK_ID,
+};
 use super::{
     ifname,
     subnet::{Claim, ClaimKind},

@@ -4,6 +4,8 @@
 //! A check that finds nothing wrong costs about ten syscalls: it reads the nftables generation and two sysctls, and
 //! looks up the route to the containers.
 
+mod recurring;
+
 use std::{convert::Infallible, time::Duration};
 
 use roster_util::error::Chain;
@@ -13,6 +15,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
+use self::recurring::RecurringProblems;
 use super::{Network, NetworkError, host_firewall::DropChain, subnet};
 
 /// Interval between checks.
@@ -60,24 +63,40 @@ impl Network {
         let mut period = CHECK_INTERVAL;
         let mut searched: Option<Instant> = None;
         let (mut probed, mut silent) = (Instant::now(), None);
+        let (mut recurring, mut unrepaired, mut was_reachable) = (RecurringProblems::default(), None, true);
         loop {
             let repaired = async {
                 let missing = self.bridge.repair().await?;
                 Ok([missing, self.router.repair().await?].concat())
             };
-            match repaired.await {
-                Ok(missing) if missing.is_empty() => period = CHECK_INTERVAL,
+            let problems = match repaired.await {
+                Ok(missing) if missing.is_empty() => {
+                    period = CHECK_INTERVAL;
+                    missing
+                }
                 Ok(missing) => {
                     warn!("repaired the containers' network: {}", missing.join(", "));
                     period = (period * 2).min(MAX_CHECK_INTERVAL);
+                    missing
                 }
-                Err(error) => report(&error),
+                Err(error) => {
+                    report(&error);
+                    vec![Chain(&error).to_string()]
+                }
+            };
+            let warning = recurring.record(problems, Instant::now());
+            if warning != unrepaired {
+                (unrepaired, searched) = (warning, None);
             }
             if let Err(error) = self.faults().list().await {
                 report(&error);
             }
             if probed.elapsed() >= PROBE_INTERVAL {
                 probed = Instant::now();
+                // Report a VPN that connects or disconnects without waiting for the next search.
+                if self.bridge.is_reachable() != was_reachable {
+                    (was_reachable, searched) = (!was_reachable, None);
+                }
                 if let Err(error) = self.router.reconcile_mtu().await {
                     report(&error);
                 }
@@ -95,7 +114,7 @@ impl Network {
             }
             if searched.is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL) && self.bridge.is_prepared().await {
                 searched = Some(Instant::now());
-                if let Err(error) = self.search(silent.clone()).await {
+                if let Err(error) = self.search(silent.clone().into_iter().chain(unrepaired.clone())).await {
                     report(&error);
                 }
             }
@@ -129,10 +148,11 @@ impl Network {
         self.router.adopt().await
     }
 
-    /// Searches for host settings that interfere with containers and logs new findings. `silent`: the warning about
-    /// hosts that do not respond.
-    pub(super) async fn search(&self, silent: Option<String>) -> Result<(), NetworkError> {
-        let mut found: Vec<String> = silent.into_iter().collect();
+    /// Searches for host settings that interfere with containers and logs new findings. `known`: the warnings from
+    /// probes and repairs.
+    pub(super) async fn search(&self, known: impl IntoIterator<Item = String>) -> Result<(), NetworkError> {
+        let mut found: Vec<String> = known.into_iter().collect();
+        found.extend(self.router.route_warnings().await?);
         let others = self.firewall.others().await?;
         let barriers = self.relevant(others.barriers).await.into_iter();
         found.extend(barriers.map(|FirewallWarning { cause, remedy }| format!("{cause}; to allow it: {remedy}")));

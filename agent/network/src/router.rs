@@ -474,7 +474,7 @@ impl Router {
         let mut missing = Vec::new();
         let port = self.bridge.link(&ifname::router(&self.config.bridge)).await?;
         let is_connected = |port: &Link| port.controller.is_some() && port.is_up;
-        if !port.as_ref().is_some_and(is_connected) || !router.has_host_routes(routing.repair_rounds) {
+        if !port.as_ref().is_some_and(is_connected) || !self.has_host_routes(router, routing.repair_rounds).await? {
             missing.push("the containers' router was not connected".to_owned());
             routing.router = None;
         } else if has_directory && router.loaded.as_ref().map(|(at, _)| *at) != nft::generation(&router.netfilter).ok()

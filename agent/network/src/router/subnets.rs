@@ -16,24 +16,14 @@ use rtnetlink::RouteMessageBuilder;
 
 use super::{OpenRouter, Router, Unrouted};
 use crate::{
-    NetworkError,
-    bridge::source_toward,
-    host, ipv6,
+    NetworkError, host,
+    host_routes::{self, Overridden},
+    ipv6,
     subnet::{self, Subnet},
 };
 
 /// Each check takes a socket, and a host routes the subnets of all stacks that publish a port.
 const CHECKS_PER_ROUND: usize = 8;
-
-impl OpenRouter {
-    /// Checks some of the host's routes to the router, and others in the next round. Routes usually vanish all at once,
-    /// which every round notices.
-    pub(super) fn has_host_routes(&self, round: usize) -> bool {
-        let host = self.uplink.host;
-        sample(&self.subnets, round).all(|subnet| source_toward(subnet.first()) == Some(host))
-            && self.v6.iter().flat_map(|v6| sample(v6, round)).all(|subnet| ipv6::leads_to_router(subnet, host))
-    }
-}
 
 fn sample<T>(subnets: &BTreeSet<T>, round: usize) -> impl Iterator<Item = &T> {
     let rounds = subnets.len().div_ceil(CHECKS_PER_ROUND).max(1);
@@ -41,6 +31,25 @@ fn sample<T>(subnets: &BTreeSet<T>, round: usize) -> impl Iterator<Item = &T> {
 }
 
 impl Router {
+    /// Checks some of the host's routes to the router, and others in the next round. Routes usually vanish all at once,
+    /// which every round notices.
+    pub(super) async fn has_host_routes(&self, router: &OpenRouter, round: usize) -> Result<bool, NetworkError> {
+        let v6 = router.v6.iter().flat_map(|v6| sample(v6, round));
+        let subnets = host_routes::unreachable(router.uplink.host, sample(&router.subnets, round), v6);
+        Ok(Overridden::find(&self.netlink, &self.config.bridge, &subnets).await?.count() == subnets.len())
+    }
+
+    /// Checks the host's routes to the bridge's subnet and to all networks.
+    pub(crate) async fn route_warnings(&self) -> Result<Vec<String>, NetworkError> {
+        let host = self.config.subnet.gateway();
+        let mut subnets = host_routes::unreachable(host, [&self.config.subnet], []);
+        if let Some(router) = &self.routing.lock().await.router {
+            let uplink = router.v6.as_ref().map(|_| &ipv6::UPLINK);
+            subnets.extend(host_routes::unreachable(host, &router.subnets, router.v6.iter().flatten().chain(uplink)));
+        }
+        Ok(Overridden::find(&self.netlink, &self.config.bridge, &subnets).await?.warnings())
+    }
+
     /// Routes these networks to the router. Returns the subnets that conflict with an address or route of this host;
     /// the others are routed regardless.
     pub(super) async fn route_networks(

@@ -125,3 +125,63 @@ fn each_of_many_routes_is_repaired_within_a_few_rounds() {
         network.remove().await.unwrap();
     });
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_routing_table_that_overrides_the_routes_is_a_warning_and_causes_no_repair() {
+    on_a_host(|dir| async move {
+        let (network, _, _) = serving(&dir).await;
+        let mut shop = view(1, &[]);
+        shop.settings.ipv6 = Some("fd12:3456:789a::/64".parse().unwrap());
+        network.apply_directory(&Stage::of(vec![("shop", shop)]).0).await.unwrap();
+        run("ip link add vpn0 up type veth peer name vpn1");
+        run("ip link set vpn1 up");
+        run("ip address add 100.64.0.1/32 dev vpn0");
+        run("ip address add fd7a::1/128 dev vpn0 nodad");
+        run("ip route add default dev vpn0 table 5200");
+        run("ip -6 route add default dev vpn0 table 5200");
+        for (change, expected) in [
+            ("ip rule add from 100.64.0.1 lookup 5200", None),
+            ("ip rule add lookup 5200", Some(("vpn0 in table 5200", "(10.42.0.0/24, 10.201.1.0/24)"))),
+            ("ip rule add to 10.42.0.0/24 lookup main", Some(("vpn0 in table 5200", "(10.201.1.0/24)"))),
+            ("ip route add blackhole 10.0.0.0/8 table 5200", Some(("rejects packets", "(10.201.1.0/24)"))),
+            ("ip rule add to 10.192.0.0/10 lookup main", None),
+            ("ip -6 rule add lookup 5200", Some(("vpn0 in table 5200", "fd12:3456:789a::/64"))),
+            // The rule of wg-quick.
+            ("ip -6 rule add lookup main suppress_prefixlength 0", None),
+        ] {
+            run(change);
+            assert_eq!(network.router.repair().await.unwrap(), [""; 0], "{change}");
+            network.search(None).await.unwrap();
+            let text = network.warnings().borrow().concat();
+            match expected {
+                Some((cause, subnets)) => assert!(text.contains(cause) && text.contains(subnets), "{change}: {text}"),
+                None => {
+                    assert!(!text.contains("overrides"), "{change}: {text}");
+                    assert_eq!(ask(LOCALHOST, 8080).unwrap().0, "a", "{change}");
+                }
+            }
+        }
+        // The lookup for a missing route also ends in the VPN's table.
+        run("ip -6 route delete fd12:3456:789a::/64");
+        network.router.repair().await.unwrap();
+        assert!(run("ip -6 route").contains("fd12:3456:789a::/64"));
+        network.remove().await.unwrap();
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_repair_that_does_not_last_becomes_a_warning() {
+    on_a_host(|dir| async move {
+        let (network, _, _) = serving(&dir).await;
+        let warnings = network.warnings();
+        let keeping = tokio::spawn(async move { network.keep().await });
+        for _ in 0..3 {
+            fs::write(FORWARDING, "0").unwrap();
+            until("forwards again", || fs::read_to_string(FORWARDING).unwrap() == "1\n").await;
+        }
+        until("warns", || warnings.borrow().concat().contains("do not last (net.ipv4.ip_forward was 0)")).await;
+        keeping.abort();
+    });
+}
