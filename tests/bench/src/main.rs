@@ -17,12 +17,13 @@ use roster_tests::{
     lab::cluster::programs,
 };
 
-const BENCHES: [&str; 41] = [
+const BENCHES: [&str; 42] = [
     "apply",
     "network",
     "scale",
     "update",
     "mistakes",
+    "correct-updates",
     "redeploy",
     "restart",
     "health",
@@ -85,7 +86,7 @@ struct Arguments {
     /// The size of the large service in `apply` and `weight`
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=200))]
     replicas: u16,
-    /// The peers in `apply`, `restart`, `weight`, `mistakes` and `redeploy`
+    /// The peers in `apply`, `restart`, `weight`, `mistakes`, `correct-updates` and `redeploy`
     #[arg(long, value_name = "PEER,...", value_enum, value_delimiter = ',', default_values_t = System::PEERS)]
     against: Vec<System>,
     /// Run as the observer in a sandbox
@@ -144,7 +145,9 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
                 rows
             }
             "update" => on_one_host(update, rounds(ROUNDS))?,
-            "mistakes" | "redeploy" => orchestrators::measure(name, peers, workload, &mut failures)?,
+            "mistakes" | "correct-updates" | "redeploy" => {
+                orchestrators::measure(name, peers, workload, &mut failures)?
+            }
             "health" => on_one_host(health, rounds(ROUNDS))?,
             "container" => runtimes::measure(!arguments.no_peers, rounds(runtimes::SERIES))?,
             "build" => images::build(dockerd(arguments)?.as_ref(), arguments.rounds.map(usize::from))?,

@@ -4,13 +4,16 @@
 //! observer is this program, started again with `--observe`.
 
 mod application;
+mod correct_updates;
 mod deployment;
+mod kubernetes;
 mod mistakes;
 mod observer;
 mod redeploy;
 mod sandbox;
 mod slow_registry;
 mod systems;
+mod updates;
 
 use observer::Samples;
 pub use observer::Workload;
@@ -41,6 +44,7 @@ pub fn measure(
         let observed = sandbox::run(&system.software()?, &options).and_then(|json| {
             Ok(match bench {
                 "mistakes" => mistakes::rows(&serde_json::from_str::<Vec<_>>(&json)?),
+                "correct-updates" => correct_updates::rows(&serde_json::from_str::<Vec<_>>(&json)?),
                 "redeploy" => redeploy::rows(serde_json::from_str(&json)?),
                 _ => rows(serde_json::from_str(&json)?),
             })
@@ -65,6 +69,7 @@ pub fn observe(bench: &str, system: System, workload: Workload) -> sandbox::Resu
     eprintln!("bench: {}: {}", system.name(), system.start()?);
     let json = match bench {
         "mistakes" => serde_json::to_string(&mistakes::measure(system)?),
+        "correct-updates" => serde_json::to_string(&correct_updates::measure(system)?),
         "redeploy" => serde_json::to_string(&redeploy::measure(system)?),
         _ => serde_json::to_string(&observer::measure(system, workload)?),
     };

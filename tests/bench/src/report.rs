@@ -143,13 +143,13 @@ pub fn print(rows: &[Row], json: bool) {
         return;
     }
     println!(
-        "{:<13} {:<44} {:>10} {:<3} {:>4} {:>11} {:>10} {:>4} {:>7}  {:<10} MET",
+        "{:<15} {:<44} {:>10} {:<3} {:>4} {:>11} {:>10} {:>4} {:>7}  {:<10} MET",
         "BENCH", "METRIC", "VALUE", "", "N", "PEER", "VALUE", "N", "RATIO", "AIM"
     );
     for row in rows {
         let number = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), |value| format!("{value:.2}"));
         println!(
-            "{:<13} {:<44} {:>10.2} {:<3} {:>4} {:>11} {:>10} {:>4} {:>7}  {:<10} {}",
+            "{:<15} {:<44} {:>10.2} {:<3} {:>4} {:>11} {:>10} {:>4} {:>7}  {:<10} {}",
             row.bench,
             row.metric,
             row.value,

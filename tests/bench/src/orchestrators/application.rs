@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::sandbox::IMAGE;
+use super::{
+    kubernetes::{config_map, deployment, host_path, service},
+    sandbox::IMAGE,
+    updates::CONTAINER_PORT,
+};
 
 pub(super) const SCRIPT: &str = include_str!("application.sh");
-/// Not 8080: a pod's sandbox container has the same image, and serves there.
-const CONTAINER_PORT: u16 = 8088;
 const DATABASE: [&str; 3] = ["sh", "-c", "trap exit TERM; touch /www/index.html; httpd -f -p 8088 -h /www & wait"];
 /// The user `www` of the image.
 const UNPRIVILEGED_USER: u32 = 33;
@@ -134,7 +136,7 @@ impl Application {
         let protocol = if self.is_udp { "UDP" } else { "TCP" };
         let port = json!({"port": 80, "targetPort": self.target, "nodePort": self.published, "protocol": protocol});
         let mut items = vec![
-            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": stack}, "data": {"app.conf": self.config}}),
+            config_map(&stack, "app.conf", self.config),
             json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": stack}, "stringData": {"key": self.secret}}),
             deployment(&name, self.replicas, &self.pod(&stack)),
             service(&name, &json!({"type": "NodePort", "selector": {"app": name}, "ports": [port]})),
@@ -153,7 +155,6 @@ impl Application {
     }
 
     fn pod(&self, stack: &str) -> Value {
-        let host_path = |path: &str| json!({"path": path, "type": "DirectoryOrCreate"});
         let mut mounts = vec![
             ("/conf", json!({"name": "conf", "configMap": {"name": stack}})),
             ("/code", json!({"name": "code", "hostPath": host_path(self.code.unwrap_or("/run/bench/empty"))})),
@@ -195,15 +196,4 @@ impl Application {
     fn database_address(&self) -> String {
         format!("10.96.0.{}", self.id % 200 + 20)
     }
-}
-
-fn deployment(name: &str, replicas: usize, pod: &Value) -> Value {
-    let labels = json!({"app": name});
-    json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}, "spec": {
-        "replicas": replicas, "selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod},
-    }})
-}
-
-fn service(name: &str, spec: &Value) -> Value {
-    json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec})
 }

@@ -8,28 +8,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-use roster_tests::clients::get;
 use serde::{Deserialize, Serialize};
 
 use super::{
     application::{Application, SCRIPT},
     deployment::FIRST_PORT,
     observer::until,
-    sandbox::{ADDRESS, Result},
+    sandbox::Result,
     systems::{self, System, command},
+    updates::{BEFORE_UPDATE, UPDATE_INTERVAL, check_responses},
 };
 use crate::report::{Aim, Row};
 
-/// Longer than every system's period for judging new replicas.
-const BEFORE_UPDATE: Duration = Duration::from_secs(15);
 /// Longer than a healthcheck with the default settings takes to fail.
 const AFTER_UPDATE: Duration = Duration::from_secs(140);
-/// The updates are independent, and should not compete for the CPUs.
-const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REPLICAS: [usize; 2] = [1, 3];
-/// Round robin takes each of these to another replica.
-const REQUESTS: usize = 4;
 
 type Edit = fn(&mut Application);
 
@@ -162,15 +156,8 @@ fn submit(system: System, application: &Application, option: &str) -> Result<Chi
 }
 
 impl Case {
-    /// A wrong response is an error of the kind `Other`.
     fn request(&self) -> io::Result<()> {
-        for _ in 0..REQUESTS {
-            let response = get(ADDRESS, self.application.id, "/cgi-bin/status")?;
-            if response != self.expected {
-                return Err(io::Error::other(format!("answered {response:?}")));
-            }
-        }
-        Ok(())
+        check_responses(self.application.id, &[self.expected])
     }
 
     fn judge(&self, system: System, code: Option<i32>) -> Outcome {

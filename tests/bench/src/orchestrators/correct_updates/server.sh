@@ -1,0 +1,25 @@
+# shellcheck shell=sh
+# Every server of `correct-updates`. It exits unless it reaches the URL in NEEDS, runs STARTUP, and then listens.
+#   /cgi-bin/status        responds with VERSION, followed by the response of the URL in UPSTREAM
+#   /cgi-bin/append?WORD   appends to /data/log
+#   /PASSWORD              responds with "ok"
+trap 'exit 0' TERM
+[ -z "$NEEDS" ] || timeout 3 wget -qO /dev/null "$NEEDS" || { echo "cannot reach $NEEDS" >&2; exit 1; }
+mkdir -p /www/data
+sh -c "$STARTUP" &
+wait $! || exit
+echo "$VERSION" > /www/index.html
+[ -z "$PASSWORD" ] || echo ok > "/www/$PASSWORD"
+cat > /www/cgi-bin/status << 'CGI'
+#!/bin/sh
+[ -z "$UPSTREAM" ] || response=$(timeout 3 wget -qO- "$UPSTREAM") || { printf 'HTTP/1.0 502 Error\r\n\r\n'; exit; }
+printf 'Content-Type: text/plain\r\n\r\n'
+echo $VERSION $response
+CGI
+cat > /www/cgi-bin/append << 'CGI'
+#!/bin/sh
+echo "$QUERY_STRING" >> /www/data/log && printf 'Content-Type: text/plain\r\n\r\nok\n'
+CGI
+chmod +x /www/cgi-bin/*
+httpd -f -p "${PORT:-8088}" -h /www &
+wait $!
