@@ -24,6 +24,7 @@ pub mod logs;
 pub mod orchestrators;
 pub mod outage;
 pub mod overlay;
+pub mod overload;
 pub mod page;
 pub mod plans;
 pub mod ports;

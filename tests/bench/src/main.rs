@@ -6,7 +6,7 @@ use clap::Parser;
 use roster_bench::{
     accuracy, churn, cluster_size, clusters, crash_loop, docker_cli, environment, etcd, generators, images, logs,
     orchestrators::{self, System, Workload},
-    outage, page, ports, probes, recovery,
+    outage, overload, page, ports, probes, recovery,
     report::{Aim, Row, print},
     roster, runtimes, sampling, snapshots, subnets, usage_history, volume_moves, wireguard,
 };
@@ -17,7 +17,7 @@ use roster_tests::{
     lab::cluster::programs,
 };
 
-const BENCHES: [&str; 42] = [
+const BENCHES: [&str; 43] = [
     "apply",
     "network",
     "scale",
@@ -27,6 +27,7 @@ const BENCHES: [&str; 42] = [
     "redeploy",
     "restart",
     "health",
+    "overload",
     "weight",
     "container",
     "build",
@@ -149,6 +150,7 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
                 orchestrators::measure(name, peers, workload, &mut failures)?
             }
             "health" => on_one_host(health, rounds(ROUNDS))?,
+            "overload" => overload::measure(),
             "container" => runtimes::measure(!arguments.no_peers, rounds(runtimes::SERIES))?,
             "build" => images::build(dockerd(arguments)?.as_ref(), arguments.rounds.map(usize::from))?,
             "pull" => images::pull::measure(dockerd(arguments)?.as_ref(), arguments.rounds.map(usize::from))?,
