@@ -65,7 +65,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::Instrument;
 
-use self::{filter::Selection, pages::Pages};
+use self::{
+    filter::Selection,
+    images::resolve::{KnownImages, local_pins},
+    pages::Pages,
+};
 use crate::{
     auth::access_of,
     cluster::{Cluster, Requester},
@@ -146,6 +150,7 @@ impl Control for Api {
         let (metadata, extensions, request) = request.into_parts();
         let (is_file, is_rollback) = (request.stack.is_some(), request.earlier.is_some());
         let is_trusted = !files::is_viewer(&extensions);
+        let mut known = KnownImages::default();
         let mut stack = match (request.earlier, request.service) {
             (Some(earlier), _) => version_gate::known_to_all(&state, history::earlier(&state, &earlier)?.0)?,
             (None, Some(_)) if request.prune => {
@@ -154,8 +159,8 @@ impl Control for Api {
             (None, Some(service)) => put_service::stack_to_plan(&state, service)?,
             (None, None) => {
                 let stack = version_gate::known_to_all(&state, checked_stack(request.stack)?)?;
-                let stack = partial_stack::select(stack, &request.services, request.prune)?;
-                let stack = images::resolve::local_pins::pin(&state, &self.broker, stack).await;
+                let mut stack = partial_stack::select(stack, &request.services, request.prune)?;
+                known = local_pins::pin(&state, &self.broker, &mut stack).await;
                 files::refuse_guesses(&Request::from_parts(metadata, extensions, ()), &stack)?;
                 self.vault.seal(&state, stack, true).await?
             }
@@ -163,7 +168,7 @@ impl Control for Api {
         if !is_trusted {
             volumes::ignore_passwords(&state, &mut stack);
         }
-        let mut found = self.findings(&state, &stack, is_trusted).await;
+        let mut found = self.findings(&state, &stack, known, is_trusted).await;
         if is_file || is_rollback {
             add_apply_rules(&mut found, &state, is_rollback);
         }
@@ -179,6 +184,7 @@ impl Control for Api {
         let by = requester.name();
         let request = request.into_inner();
         let state = self.cluster.read();
+        let mut known = KnownImages::default();
         let (stack, again) = match request.earlier {
             Some(earlier) => {
                 let (stack, number) = history::earlier(&state, &earlier)?;
@@ -187,15 +193,15 @@ impl Control for Api {
             }
             None => {
                 let stack = version_gate::known_to_all(&state, checked_stack(request.stack)?)?;
-                let stack = partial_stack::select(stack, &request.services, request.prune)?;
-                let stack = images::resolve::local_pins::pin(&state, &self.broker, stack).await;
+                let mut stack = partial_stack::select(stack, &request.services, request.prune)?;
+                known = local_pins::pin(&state, &self.broker, &mut stack).await;
                 (self.vault.seal(&state, stack, false).await?, None)
             }
         };
         let whole = (!request.services.is_empty()).then(|| partial_stack::completed(&state, stack.clone()));
         let record = history::record(&state, whole.as_ref().unwrap_or(&stack), by, again)?;
         let (prune, base) = (request.prune, request.base.map(Version));
-        let mut found = self.findings(&state, &stack, true).await;
+        let mut found = self.findings(&state, &stack, known, true).await;
         add_apply_rules(&mut found, &state, again.is_some());
         found.project = owners::checked_project(&state, request.project)?;
         let command = Command::PutStack { stack: stack.clone(), prune, base, record, found: Box::new(found.clone()) };
@@ -463,10 +469,16 @@ impl Control for Api {
 impl Api {
     /// What the nodes know about the stack's data and images. An untrusted caller learns nothing about host paths, which
     /// may contain secrets, and does not make the nodes contact a registry.
-    async fn findings(&self, state: &ClusterState, stack: &StackSpec, is_trusted: bool) -> Findings {
+    async fn findings(
+        &self,
+        state: &ClusterState,
+        stack: &StackSpec,
+        known: KnownImages,
+        is_trusted: bool,
+    ) -> Findings {
         let (data, image_architectures) = tokio::join!(
             crate::survey::of_stack(&self.broker, state, stack, is_trusted),
-            images::architectures::of_stack(state, &self.broker, stack, is_trusted),
+            images::architectures::of_stack(state, &self.broker, stack, known, is_trusted),
         );
         let never_up = match state.controllers_support(SAFE_UPDATES) {
             true => never_up(state, &stack.name, &self.cluster.clock(state)),

@@ -32,7 +32,7 @@ pub(super) async fn put(api: &Api, request: Request<wire::PutServiceRequest>) ->
     let record = history::record(&state, &stack, by, None)?;
     // Applying the others would start those that are stopped, and give them secrets that were replaced meanwhile.
     stack.services.retain(|name, _| *name == id.name);
-    let found = Box::new(api.findings(&state, &stack, true).await);
+    let found = Box::new(api.findings(&state, &stack, Default::default(), true).await);
     let command = Command::PutStack { stack, prune: false, base: Some(state.version), record, found };
     let changed = api.cluster.change_for(requester, command).await?;
     Ok(Response::new(wire::ChangeResponse { version: changed.version.0 }))

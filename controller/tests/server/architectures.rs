@@ -197,3 +197,40 @@ async fn a_replica_without_a_matching_node_says_why_and_waits_for_one() {
     cluster.runs_on(&["aarch64"]).await;
     cluster.stop().await;
 }
+
+/// Each query is a round trip to every node, for which an apply waits.
+#[tokio::test]
+async fn one_query_gives_a_plan_the_id_and_the_architecture_of_a_loaded_image() {
+    let controller = Controller::start().await;
+    let mut hello = hello("vm1");
+    let features = [Feature::SharedImages, Feature::ImageArchitectures, Feature::ImageIds];
+    hello.description.as_mut().expect("a description").features =
+        features.map(|feature| feature.name().to_owned()).into();
+    let mut agent = Agent::join_with(controller.connect().await, hello).await;
+    let mut queries = Vec::new();
+    let respond = async {
+        loop {
+            while let Some(request) = agent.requests.pop() {
+                let Some(Request::ImageLook(look)) = &request.request else { continue };
+                queries.extend(look.references.clone());
+                let id = format!("sha256:{}", "1".repeat(64));
+                let image = wire::ImageSeen { reference: LOADED.to_owned(), id, given: true, ..Default::default() };
+                let part = Part::ImagesSeen(wire::ImagesSeen { images: vec![image] });
+                agent.answer(&request, vec![part]).await.expect("answered");
+            }
+            agent.step().await.expect("the session goes on");
+        }
+    };
+    let services = [("web".parse().expect("a name"), ServiceSpec::of_image(LOADED, 1))];
+    let stack = StackSpec::of_services("shop".parse().expect("a name"), services.into());
+    let mut control = controller.control();
+    tokio::select! {
+        plan = control.plan(wire::PlanRequest { stack: Some(stack.into()), ..Default::default() }) => {
+            plan.expect("planned");
+        }
+        () = respond => {}
+    }
+    assert_eq!(queries, [LOADED]);
+    drop(agent);
+    controller.stop().await;
+}

@@ -30,7 +30,7 @@ use roster_proto::wire::{self, failure::Kind, request::Request};
 use roster_util::error::chain;
 
 use super::{
-    resolve::{REGISTRY_TIMEOUT, Seen, able, has_digest, look, seen_by},
+    resolve::{KnownImages, REGISTRY_TIMEOUT, Seen, able, has_digest, look, seen_by},
     share,
 };
 use crate::{
@@ -72,22 +72,23 @@ fn services(state: &ClusterState) -> impl Iterator<Item = &Arc<Service>> {
 }
 
 /// The architectures of the images of a stack that is being applied. `may_ask`: whether registries may be queried too.
-pub(crate) async fn of_stack(
+pub(in crate::api) async fn of_stack(
     state: &ClusterState,
     broker: &Arc<Broker>,
     stack: &StackSpec,
+    known: KnownImages,
     may_ask: bool,
 ) -> BTreeMap<String, Architectures> {
     let images = stack.services.values().map(|service| &service.task.image).collect();
     // A tag may have moved since it was looked up.
-    find(state, broker, &images, |image, is_known| may_ask && !(is_known && has_digest(image))).await
+    find(state, broker, &images, known, |image, is_known| may_ask && !(is_known && has_digest(image))).await
 }
 
 /// Updates the records of all services. `may_ask`: whether registries may be queried about unknown images.
 pub(crate) async fn refresh(cluster: &Cluster, broker: &Arc<Broker>, may_ask: bool) {
     let state = cluster.read();
     let images = services(&state).flat_map(|service| service.task_images()).collect();
-    let found = find(&state, broker, &images, |_, is_known| may_ask && !is_known).await;
+    let found = find(&state, broker, &images, KnownImages::default(), |_, is_known| may_ask && !is_known).await;
     let mut changed = BTreeMap::new();
     for service in services(&state) {
         let entries = service.task_images().filter_map(|image| found.get_key_value(image));
@@ -124,6 +125,7 @@ async fn find(
     state: &ClusterState,
     broker: &Arc<Broker>,
     images: &BTreeSet<&String>,
+    KnownImages(known): KnownImages,
     asks: impl Fn(&str, bool) -> bool,
 ) -> BTreeMap<String, Architectures> {
     let can_report = state.nodes.keys().any(|node| state.node_knows(node, Feature::ImageArchitectures));
@@ -136,7 +138,9 @@ async fn find(
         own.into_iter().for_each(|image| users.entry(image).or_default().push(service));
     }
     let (is_mixed, mut lookups) = (is_mixed(state), Vec::new());
-    for (image, seen) in look(broker, able(state), images).await {
+    let mut unknown = images.clone();
+    unknown.retain(|image| !known.contains_key(*image));
+    for (image, seen) in look(broker, able(state), &unknown).await.into_iter().chain(known) {
         let users = users.remove(&image).unwrap_or_default();
         let is_known = users.iter().any(|service| service.image_architectures.contains_key(&image));
         let asks = is_mixed && !seen.is_local(&image) && asks(&image, is_known);

@@ -40,6 +40,10 @@ pub(super) const REGISTRY_TIMEOUT: Duration = Duration::from_secs(4);
 /// The same if there is no good fallback. For example, nodes cannot pull a private image later: they keep no logins.
 const SLOW_REGISTRY_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// What [`local_pins::pin`] has learned from the nodes, by the services' images, so that a request queries them only once.
+#[derive(Debug, Default)]
+pub(in crate::api) struct KnownImages(pub(super) BTreeMap<String, Seen>);
+
 /// The nodes' combined information about a tagged image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Seen {

@@ -14,27 +14,34 @@ use roster_model::{
     spec::{ServiceSpec, StackSpec},
 };
 
-use super::{Seen, able, has_digest, is_id, look};
+use super::{KnownImages, Seen, able, has_digest, is_id, look};
 use crate::{
     api::{history::without_revisions, images::architectures::is_mixed},
     dispatch::broker::Broker,
 };
 
 /// Pins the services of a stack that is being planned or applied.
-pub(in crate::api) async fn pin(state: &ClusterState, broker: &Arc<Broker>, mut stack: StackSpec) -> StackSpec {
+pub(in crate::api) async fn pin(state: &ClusterState, broker: &Arc<Broker>, stack: &mut StackSpec) -> KnownImages {
     let images = stack.services.values().map(|spec| &spec.task.image);
     let seen = look_up(state, broker, images.filter(|image| !has_digest(image) && !is_id(image)).collect_set()).await;
+    let has_queried_all = able(state).iter().all(|node| state.node_knows(node, Feature::ImageIds));
+    let mut known = KnownImages::default();
     for (name, spec) in &mut stack.services {
         let id = ServiceId::new(stack.name.clone(), name.clone());
         let stored = state.services.get(&id).map(|service| &service.spec);
         if let Some(seen) = seen.get(&spec.task.image) {
             pin_service(spec, stored, seen, can_pin(state));
+            // The response is about the tag, which may be another image than the pinned one on some nodes.
+            let is_same_image = spec.local_pin().is_none_or(|(_, id)| seen.given && seen.ids.iter().eq([id]));
+            if has_queried_all && is_same_image {
+                known.0.insert(spec.task.image.clone(), seen.clone());
+            }
         } else if stored.is_some_and(|stored| stored.local_pin().is_some() && stored.task.image == spec.task.image) {
             // Applying the output of `rctl inspect --compose` must change nothing.
             spec.set_local_image(spec.task.image.clone());
         }
     }
-    stack
+    known
 }
 
 /// The new images of those services whose pinned tags have moved.
