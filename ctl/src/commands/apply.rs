@@ -37,7 +37,7 @@ pub(super) async fn plan(args: Plan, options: &ConnectOptions) -> Result<Outcome
     let mut sources = Sources::from_arguments(&args.spec)?;
     let transport = roster_client::connected(options).await?;
     let mut client = roster_client::control_over(transport.clone());
-    ApplyGuard::new(&sources.loaded).warn(&client).await?;
+    ApplyGuard::new(&sources.loaded).await.warn(&client).await?;
     sources.prepare(Purpose::Plan, false, &mut client, options).await?;
     let (wanted, loaded) = (sources.wanted(), &sources.loaded);
     let plan = request_plan(&mut client, &wanted, args.spec.prune).await?;
@@ -51,14 +51,14 @@ pub(super) async fn plan(args: Plan, options: &ConnectOptions) -> Result<Outcome
 
 pub(super) async fn apply(args: Apply, options: &ConnectOptions) -> Result<Outcome, Error> {
     let mut sources = Sources::from_arguments(&args.spec)?;
-    let transport = roster_client::connected(options).await?;
+    let (mut guard, transport) = tokio::join!(ApplyGuard::new(&sources.loaded), roster_client::connected(options));
+    let transport = transport?;
     let mut client = roster_client::control_over(transport.clone());
     if args.renew_anon_volumes && !args.quiet {
         notice::note(
             "an anonymous volume that was written to keeps its data: `rctl rm --volumes` deletes a stack's volumes",
         );
     }
-    let mut guard = ApplyGuard::new(&sources.loaded);
     guard.confirm(&client).await?;
     sources.prepare(Purpose::Apply, args.quiet, &mut client, options).await?;
     let (wanted, loaded) = (sources.wanted(), &sources.loaded);
@@ -135,10 +135,10 @@ pub(super) async fn plan_and_apply(
     loop {
         tries += 1;
         let plan = request_plan(client, wanted, prune).await?;
-        if let Some(guard) = &mut guard {
-            guard.confirm(client).await?;
+        match &mut guard {
+            Some(guard) => guard.confirm_after(client, look(&plan)).await?,
+            None => look(&plan).await,
         }
-        look(&plan).await;
         if matches!(wanted, Wanted::Earlier(_)) && tries == 1 {
             warn_of_rollback(&plan);
         }

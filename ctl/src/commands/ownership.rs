@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use roster_client::{Client, owners};
 use roster_compose::Loaded;
+use roster_util::task::blocking;
 
 use crate::{
     error::Error,
@@ -48,8 +49,9 @@ pub(super) struct ApplyGuard {
 }
 
 impl ApplyGuard {
-    pub(super) fn new(loaded: &Loaded) -> Self {
-        let (project, git_error) = match project_id::read(&loaded.directory) {
+    pub(super) async fn new(loaded: &Loaded) -> Self {
+        let directory = loaded.directory.clone();
+        let (project, git_error) = match blocking(move || project_id::read(&directory)).await {
             Ok(project) => (project, None),
             Err(error) => (project_id::from_directory(&loaded.directory), Some(error)),
         };
@@ -57,11 +59,19 @@ impl ApplyGuard {
     }
 
     pub(super) async fn confirm(&mut self, client: &Client) -> Result<(), Error> {
-        if !self.is_confirmed {
-            let warnings = self.warnings(client).await?;
-            confirm(&warnings, Some(&self.stack))?;
-            self.is_confirmed = !warnings.is_empty();
+        self.confirm_after(client, async {}).await
+    }
+
+    /// Queries the controller while `work` runs. The question comes afterwards, because it blocks the thread.
+    pub(super) async fn confirm_after(&mut self, client: &Client, work: impl Future<Output = ()>) -> Result<(), Error> {
+        if self.is_confirmed {
+            work.await;
+            return Ok(());
         }
+        let ((), warnings) = tokio::join!(work, self.warnings(client));
+        let warnings = warnings?;
+        confirm(&warnings, Some(&self.stack))?;
+        self.is_confirmed = !warnings.is_empty();
         Ok(())
     }
 

@@ -48,7 +48,7 @@ pub(super) async fn prepare(
         return Ok(None);
     }
     let mut sources = Sources::load(&[], project::compose_options(), &[id.name.to_string()])?;
-    let mut guard = ApplyGuard::new(&sources.loaded);
+    let mut guard = ApplyGuard::new(&sources.loaded).await;
     // Without --build, the user was asked when the service's name was resolved.
     guard.is_confirmed = !args.build;
     guard.confirm(client).await?;
