@@ -17,11 +17,12 @@ use crate::harness::{Host, task};
 async fn what_a_released_agent_stored_is_taken_up_whole() {
     for (release, archive) in records::of_each_release("agent.tar.gz") {
         eprintln!("the data of {release}");
-        // Built images came with the second release, and sent files with the third.
+        // Built images came with the second release, sent files with the third, and copied ones with the sixth.
         let image_count = match release.as_str() {
             "fbd0efa" => 1,
             "89596bf" => 2,
-            _ => 4,
+            "5a6555b" | "d792608" | "ec0fe43" => 4,
+            _ => 5,
         };
         take_up(&archive, image_count).await;
     }
@@ -40,7 +41,9 @@ async fn take_up(archive: &[u8], image_count: usize) {
     assert_eq!(web.len(), 3, "{set:?}");
     for running in web {
         let spec = &running.spec;
-        assert!(spec.image == "roster-hello" && spec.healthcheck.is_some() && !spec.ports.is_empty(), "{spec:?}");
+        // From f296b782 on, the image's ID follows its name.
+        let name = spec.image.split('@').next();
+        assert!(name == Some("roster-hello") && spec.healthcheck.is_some() && !spec.ports.is_empty(), "{spec:?}");
         let record = journal.record(&running.task).expect("it was started");
         assert!(record.started.is_some() && record.outcome.is_none(), "{record:?}");
     }

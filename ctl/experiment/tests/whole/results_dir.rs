@@ -182,6 +182,8 @@ fn released_directories_are_resumed_and_give_the_same_tables() {
         ("d792608/custom-results", 4),
         ("ec0fe43/results", 6),
         ("ec0fe43/custom-results", 4),
+        ("f296b78/results", 6),
+        ("f296b78/custom-results", 4),
     ] {
         assert_resumed_with_the_same_tables(directory, runs);
     }
