@@ -72,13 +72,17 @@ pub(super) fn fetch(address: &GitAddress, commit: &str, keep_git_dir: bool) -> R
         }
     }
     git(&["checkout", "--quiet", "--detach", commit])?;
+    let cannot = |error| Error::io(format!("cannot read what git fetched from {url}"), error);
     if !address.skips_submodules && dir.path().join(".gitmodules").exists() {
         git(&["submodule", "--quiet", "update", "--init", "--recursive", "--depth=1"])?;
         if !keep_git_dir {
-            git(&["submodule", "--quiet", "foreach", "--recursive", "rm -f .git"])?;
+            // All are listed first, because Git needs a submodule's `.git` to look for nested ones.
+            let submodules = git(&["submodule", "--quiet", "foreach", "--recursive", r#"printf '%s\0' "$PWD""#])?;
+            for submodule in submodules.split_terminator('\0') {
+                std::fs::remove_file(Path::new(submodule).join(".git")).map_err(cannot)?;
+            }
         }
     }
-    let cannot = |error| Error::io(format!("cannot read what git fetched from {url}"), error);
     if !keep_git_dir {
         std::fs::remove_dir_all(dir.path().join(".git")).map_err(cannot)?;
     }

@@ -181,7 +181,7 @@ fn the_query_of_a_url_selects_what_is_added() {
         directory_with(&[("Dockerfile", &format!("FROM roster-hello\nADD {SERVER}app?{query} /src\nRUN {check}\n"))])
     };
     for (query, check) in [
-        ("branch=main", "grep two /src/web/text && test -f /src/lib/code"),
+        ("branch=main", "grep two /src/web/text && test -f /src/lib/code && test ! -e /src/lib/.git"),
         ("branch=main&submodules=false", "test ! -e /src/lib/code"),
         ("tag=v1&subdir=web", "grep one /src/text"),
         (&format!("commit={first}&keep-git-dir=true"), "grep one /src/web/text && test -d /src/.git"),
