@@ -131,11 +131,16 @@ pub fn open(directory: &Path) -> Result<(SetFile, Journal, LoadedLedger), Ledger
     let (records, damaged) = read_journal(&path)?;
     damage.extend(damaged);
     let file = OpenOptions::new().append(true).create(true).open(&path).map_err(io("open", &path))?;
-    let mut journal = Journal { path, file, records, lines: 0, torn: false };
-    match &set {
-        Some(set) => journal.rewrite(|task| set.tasks.contains_key(task))?,
-        // Without a set it is unknown which records are still needed.
-        None => journal.rewrite(|_| true)?,
+    // The last line counts as torn until a rewrite has succeeded, so the next change repeats a failed one.
+    let mut journal = Journal { path, file, records, lines: 0, torn: true };
+    // Without a set it is unknown which records are still needed.
+    match journal.rewrite(|task| set.as_ref().is_none_or(|set| set.tasks.contains_key(task))) {
+        Err(LedgerError::Io { path, source, .. })
+            if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
+        {
+            tracing::warn!("cannot compact {}: {source}; the agent continues", path.display());
+        }
+        result => result?,
     }
     Ok((set_file, journal, LoadedLedger { set, damage }))
 }
