@@ -4,6 +4,7 @@
 //! until its owner cancels it. [`readiness`] has the same loop for
 //! `x-readiness`, and `network` the probes that need no program in the image.
 
+mod allowance;
 pub mod http_response;
 pub mod listener;
 mod network;
@@ -13,17 +14,26 @@ pub mod verdict;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use roster_agent_containers::{Probed, Runtime};
-use roster_model::{id::TaskId, task::Health};
+use roster_model::{
+    id::TaskId,
+    task::{Health, Impairment},
+};
 use roster_shim::clock::BootTime;
 use roster_util::error::Chain;
 use tokio::{sync::mpsc, time::Instant};
 
-pub use self::verdict::{Check, StartAllowance, resolve, resolve_readiness};
+pub use self::{
+    allowance::StartAllowance,
+    verdict::{Check, resolve, resolve_readiness},
+};
 use self::{
     network::ProbeError,
     verdict::{OUTPUT_LIMIT, Probe, ProbeResult, Verdict},
 };
 use crate::metrics::Metrics;
+
+/// Most programs fail their first probes, so a failure that does not count is shown only from this age on.
+const EARLY_FAILURE_AGE: Duration = Duration::from_secs(2);
 
 /// A container's health changed, or its probes began to fail or to pass again.
 #[derive(Clone, Debug, PartialEq)]
@@ -32,6 +42,8 @@ pub struct Change {
     pub health: Health,
     /// The container is unhealthy, and gets no more time.
     pub is_final: bool,
+    /// Set for an unhealthy container that has been healthy.
+    pub impairment: Option<Impairment>,
     /// Start time of the first probe that led to this result.
     pub since: BootTime,
     /// Whether the last probe passed.
@@ -51,6 +63,12 @@ pub struct Subject {
     pub taken_back: bool,
     /// See [`listener::expected_ports`].
     pub ports: BTreeSet<u16>,
+    /// Its sockets can be read, and are not those of other containers.
+    pub has_own_sockets: bool,
+    /// It may be a server, whose start is not over before it listens.
+    pub expects_port: bool,
+    /// The leader may decide when it is replaced.
+    pub can_wait_for_leader: bool,
 }
 
 /// Probes until the receiver is dropped, and sends the first result and each change.
@@ -64,7 +82,7 @@ pub async fn watch<R: Runtime>(
 ) {
     let Subject { ref task, ref check, started, taken_back, .. } = subject;
     let mut verdict = Verdict::with_health(started, initial);
-    let (mut since, mut last_result) = (started, None);
+    let (mut since, mut last_result, mut impairment) = (started, None, None);
     let mut pause = if taken_back {
         Duration::ZERO
     } else {
@@ -74,17 +92,27 @@ pub async fn watch<R: Runtime>(
     loop {
         let due = Instant::now() + pause;
         let early = match verdict.health() {
-            Health::Starting => probe_early(&*runtime, &subject, due, &metrics).await,
+            Health::Starting => {
+                probe_early(&*runtime, &subject, due, last_result.is_none().then_some(&changes), &metrics).await
+            }
             _ => None,
         };
         if early.is_none() {
             tokio::time::sleep_until(due).await;
         }
         let began = BootTime::now();
-        let finding = match early {
-            Some(success) => success,
-            None => probe(&*runtime, task, check, &metrics).await,
+        let (finding, mut kind) = match early {
+            Some(success) => (success, None),
+            None => timed_probe(&*runtime, &subject, impairment.is_some(), &metrics).await,
         };
+        if !(finding.passed || subject.has_own_sockets && listener::has_port(&*runtime, task).await) {
+            if subject.expects_port {
+                verdict.observe_no_port(BootTime::now());
+            }
+            if subject.has_own_sockets && kind == Some(Impairment::Errors) {
+                kind = Some(Impairment::Unresponsive);
+            }
+        }
         let now = BootTime::now();
         // In a series of failures, keep the time of the first.
         if finding.passed || verdict.failures() == 0 {
@@ -93,24 +121,53 @@ pub async fn watch<R: Runtime>(
         let passed = finding.passed;
         let health_changed = verdict.observe(check, finding, now);
         let is_final = verdict.is_final(check, allowance, now);
-        let result_changed = last_result.replace((passed, is_final)) != Some((passed, is_final));
+        impairment = kind.filter(|_| is_final && verdict.was_healthy() && subject.can_wait_for_leader);
+        let result = (passed, is_final, impairment);
+        let result_changed = last_result.replace(result) != Some(result);
         if health_changed || result_changed {
             let (health, failures, output) = (verdict.health(), verdict.failures(), verdict.output().to_owned());
-            let change = Change { task: task.clone(), health, is_final, since, passed, failures, output };
+            let change = Change { task: task.clone(), health, is_final, impairment, since, passed, failures, output };
             if changes.send(change).await.is_err() {
                 return;
             }
         }
-        pause = verdict.pause(check, now);
+        pause = if impairment == Some(Impairment::Timeout) { Duration::ZERO } else { verdict.pause(check, now) };
+    }
+}
+
+/// Runs a probe, and says how it failed. An impaired container gets longer to respond, which tells overload from a hang.
+async fn timed_probe<R: Runtime>(
+    runtime: &R,
+    Subject { task, check, .. }: &Subject,
+    is_impaired: bool,
+    metrics: &Metrics,
+) -> (ProbeResult, Option<Impairment>) {
+    let extension =
+        if is_impaired { check.timeout.saturating_mul(9).min(Duration::from_secs(30)) } else { Duration::ZERO };
+    let (began, timeout) = (Instant::now(), check.timeout.saturating_add(extension));
+    let result = probe(runtime, task, &Check { timeout, ..check.clone() }, metrics).await;
+    let took = began.elapsed();
+    match result.passed {
+        true if is_impaired && took > check.timeout => {
+            let output = format!("it passed after {took:.1?}, but its timeout is {:?}", check.timeout);
+            (ProbeResult { passed: false, output }, Some(Impairment::Slow))
+        }
+        true => (result, None),
+        false if took < timeout => (result, Some(Impairment::Errors)),
+        false if is_impaired => (result, Some(Impairment::Unresponsive)),
+        false => (result, Some(Impairment::Timeout)),
     }
 }
 
 /// Probes a starting container until its next scheduled probe is `due`, and returns the first success. Failures do not
 /// count. It must listen first: database images initialise with a server that only local clients reach, such as a probe.
+///
+/// `first_failure` gets one failure to show, because a probe that cannot run would be unexplained for a whole interval.
 async fn probe_early<R: Runtime>(
     runtime: &R,
     subject: &Subject,
     due: Instant,
+    mut first_failure: Option<&mpsc::Sender<Change>>,
     metrics: &Metrics,
 ) -> Option<ProbeResult> {
     loop {
@@ -123,6 +180,20 @@ async fn probe_early<R: Runtime>(
             let result = probe(runtime, &subject.task, &subject.check, metrics).await;
             if result.passed {
                 return Some(result);
+            }
+            let since = BootTime::now();
+            if let Some(changes) = first_failure.take_if(|_| since.since(subject.started) >= EARLY_FAILURE_AGE) {
+                let change = Change {
+                    task: subject.task.clone(),
+                    health: Health::Starting,
+                    is_final: false,
+                    impairment: None,
+                    since,
+                    passed: false,
+                    failures: 0,
+                    output: result.output,
+                };
+                changes.send(change).await.ok()?;
             }
         }
     }

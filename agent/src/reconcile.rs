@@ -159,6 +159,7 @@ struct TaskWork {
     begin_watch: Option<AbortHandle>,
     probes: Option<AbortHandle>,
     readiness_probes: Option<AbortHandle>,
+    readiness_timer: Option<AbortHandle>,
     listener_wait: Option<Wait>,
     listener_watch: Option<AbortHandle>,
     wake: Option<BootTime>,
@@ -169,6 +170,7 @@ impl TaskWork {
     fn stop_probes(&mut self) {
         self.probes.take().inspect(AbortHandle::abort);
         self.readiness_probes.take().inspect(AbortHandle::abort);
+        self.readiness_timer.take().inspect(AbortHandle::abort);
         self.listener_watch.take().inspect(AbortHandle::abort);
     }
 }
@@ -180,6 +182,7 @@ enum Event {
     Ended { task: TaskId, ended: Ended },
     Begun { task: TaskId },
     Listener { task: TaskId, observation: Observation },
+    ReadinessTimeout { task: TaskId, waited: Duration },
     Listed { began: u64, result: Result<Vec<Observed>, RuntimeError> },
     Written { set: Arc<AssignmentSet>, result: Result<(), LedgerError> },
 }
@@ -406,11 +409,13 @@ impl<R: Runtime> Reconciler<R> {
             has_superseded: self.has_superseded,
             partner,
         };
+        let handling = wanted.and_then(|assignment| assignment.handling);
+        let leader_deadline = local.facts.apply_handling(handling, context.leader_lost, BootTime::now());
         let nothing = AssignmentSet::default();
         let desired = DesiredTask::of(set.as_deref().unwrap_or(&nothing), task);
         let next = plan::next(task, desired, context, local, Moment::now());
         if let Some(work) = self.task_work.get_mut(task) {
-            work.wake = next.wake;
+            work.wake = next.wake.into_iter().chain(leader_deadline).min();
         }
         if let Some(step) = next.step {
             self.dispatch(task, step);

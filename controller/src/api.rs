@@ -43,7 +43,7 @@ mod watch;
 use std::{collections::BTreeSet, future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use roster_controller_core::{
-    protocol::{FALLBACK, MISSED_TAGS, SAFE_UPDATES, STACK_CONFLICTS},
+    protocol::{CONVERGENCE, FALLBACK, MISSED_TAGS, SAFE_UPDATES, STACK_CONFLICTS},
     state::{
         ClusterState, MAX_NODE_LABELS,
         command::{Command, Findings},
@@ -203,6 +203,7 @@ impl Control for Api {
         let (prune, base) = (request.prune, request.base.map(Version));
         let mut found = self.findings(&state, &stack, known, true).await;
         add_apply_rules(&mut found, &state, again.is_some());
+        found.is_forced = request.force && found.supports_convergence;
         found.project = owners::checked_project(&state, request.project)?;
         let command = Command::PutStack { stack: stack.clone(), prune, base, record, found: Box::new(found.clone()) };
         // Run both concurrently, so that the rollout does not wait for the plan that describes it.
@@ -503,6 +504,7 @@ async fn refuse_missing_images(state: &ClusterState, broker: &Arc<Broker>, stack
 /// Enables the rules for applying a file or a revision that older controllers lack.
 fn add_apply_rules(found: &mut Findings, state: &ClusterState, is_rollback: bool) {
     found.supports_fallback = state.controllers_support(FALLBACK);
+    found.supports_convergence = state.controllers_support(CONVERGENCE);
     found.is_rollback = found.supports_fallback && is_rollback;
 }
 

@@ -521,8 +521,10 @@ pub struct Apply {
     pub spec: SpecFile,
     #[command(flatten)]
     pub waiting: Waiting,
-    #[command(flatten)]
-    pub force: ForceUpdate,
+    /// Accept a version that does not listen where the earlier one did, and stop replicas even while others or their
+    /// dependencies are down. Replacements still wait for dependencies
+    #[arg(long, conflicts_with = "detach")]
+    pub force: bool,
     /// If the stack does not come up, return to the last revision that did. The exit code is still 3
     #[arg(long, conflicts_with = "detach")]
     pub rollback_on_failure: bool,

@@ -92,6 +92,9 @@ pub trait Runtime: Send + Sync + 'static {
         with_udp: bool,
     ) -> impl Future<Output = io::Result<BTreeSet<ExposedPort>>> + Send;
 
+    /// The TCP ports on which the container's programs listen, also if only on localhost.
+    fn bound_ports(&self, task: &TaskId) -> impl Future<Output = io::Result<BTreeSet<u16>>> + Send;
+
     /// Runs a hook in the container until it exits. Dropping the future kills it. What it leaves running stays.
     fn run_hook(&self, task: &TaskId, hook: &Hook) -> impl Future<Output = Result<Probed, RuntimeError>> + Send;
 

@@ -565,6 +565,15 @@ impl Runtime for LinuxRuntime {
         blocking(move || containers.listening_ports(&task, with_udp)).await
     }
 
+    async fn bound_ports(&self, task: &TaskId) -> io::Result<BTreeSet<u16>> {
+        let sockets = self.tcp_listeners(task.clone()).await?;
+        Ok(sockets
+            .iter()
+            .filter(|socket| socket.ip() != roster_agent_network::dns::ADDRESS)
+            .map(SocketAddr::port)
+            .collect())
+    }
+
     async fn run_hook(&self, task: &TaskId, hook: &Hook) -> Result<Probed, RuntimeError> {
         self.containers.run_hook(task, hook).await
     }

@@ -15,6 +15,8 @@ use roster_model::{
 };
 use roster_shim::clock::BootTime;
 
+use super::allowance::StartAllowance;
+
 /// Most programs listen within this time. Their start then takes one report instead of two.
 const REPORT_DELAY: Duration = Duration::from_millis(100);
 /// A port that a running program opens later than this, such as a debugger's, is not expected of its replacement.
@@ -44,6 +46,10 @@ pub struct Observation {
     pub listeners: Option<Listeners>,
     /// The sockets need not be read again.
     pub is_final: bool,
+    /// It is not up, but listens on some of the awaited ports, and the others are late.
+    pub has_some_ports: bool,
+    /// From when in the wait it has listened where it is not expected to.
+    pub elsewhere_since: Option<Duration>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +69,11 @@ pub struct Wait {
     requested: Option<AwaitedListeners>,
     /// Its published and exposed ports.
     declared: BTreeSet<ExposedPort>,
+    /// The other ports of its image's `EXPOSE`, and those of them that its predecessor opened.
+    image_ports: BTreeSet<ExposedPort>,
+    optional: BTreeSet<ExposedPort>,
+    /// Set for an update that is expected to listen.
+    allowance: Option<StartAllowance>,
     may_be_job: bool,
     /// When the container started. `None`: an earlier agent started it.
     started: Option<BootTime>,
@@ -80,6 +91,8 @@ impl Wait {
     /// `first_ports`: see [`expected_ports`]. They are `None` if the container has a probe.
     pub fn new(
         assignment: &Assignment,
+        image: Option<&Prepared>,
+        allowance: StartAllowance,
         first_ports: Option<BTreeSet<u16>>,
         started: Option<BootTime>,
         began: BootTime,
@@ -93,14 +106,30 @@ impl Wait {
             (Some(awaited), _) if !awaited.ports.is_empty() => Awaited::AllOf(awaited.ports.clone()),
             (Some(awaited), Some(_)) if awaited.any => Awaited::AnyPort,
             (None, Some(ports)) if !ports.is_empty() => {
-                let tcp = ports.into_iter().map(|port| ExposedPort { port, protocol: Protocol::Tcp });
-                Awaited::OneOf(declared.iter().copied().filter(is_udp).chain(tcp).collect_set())
+                Awaited::OneOf(declared.iter().copied().filter(is_udp).chain(ports.into_iter().map(tcp)).collect_set())
             }
             _ => Awaited::Nothing,
         };
         let timeout = replacement.map_or(LISTEN_TIMEOUT, |awaited| awaited.timeout);
         let requested = replacement.cloned();
-        Self { awaited, timeout, requested, declared, may_be_job: may_be_job(assignment), started, began }
+        let image_ports = image.iter().flat_map(|image| &image.exposed_ports).copied().map(tcp).collect_set();
+        let image_ports = &image_ports - &declared;
+        let same_command = replacement.filter(|awaited| awaited.has_same_command && started.is_some());
+        let optional = same_command.map(|awaited| &awaited.image_ports & &image_ports).unwrap_or_default();
+        let is_expected = is_required(assignment) || assignment.update_retries.is_some() && same_command.is_some();
+        let allowance = is_expected.then_some(allowance);
+        Self {
+            awaited,
+            timeout,
+            requested,
+            declared,
+            image_ports,
+            optional,
+            allowance,
+            may_be_job: may_be_job(assignment),
+            started,
+            began,
+        }
     }
 
     pub fn is_outdated(&self, assignment: &Assignment) -> bool {
@@ -111,15 +140,22 @@ impl Wait {
     pub async fn next_observation<R: Runtime>(&self, runtime: &R, task: &TaskId, current: &Observation) -> Observation {
         let with_udp = self.declared.iter().any(is_udp);
         loop {
+            // These are read first, so that an awaited port that opens in between does not count as a wrong one.
+            let bound = match current.state {
+                Listener::Awaited | Listener::Failed if self.allowance.is_some() => bound_ports(runtime, task).await,
+                _ => BTreeSet::new(),
+            };
             let sockets = read_sockets(runtime, task, with_udp).await;
             let now = BootTime::now();
-            let next = self.observe(current, &sockets, now);
+            let next = self.observe(current, &sockets, &bound, now);
             if next != *current {
                 return next;
             }
             let waited = now.since(self.began);
             let interval = match next.state {
-                Listener::Expected | Listener::Awaited => (waited / 10).clamp(Duration::from_millis(1), REPORT_DELAY),
+                Listener::Expected | Listener::Awaited => {
+                    (waited / 10).clamp(Duration::from_millis(1), REPORT_DELAY).max(waited / 300)
+                }
                 Listener::Failed => Duration::from_secs(1),
                 Listener::Overdue | Listener::Found => (waited / 4).clamp(REPORT_DELAY, LISTEN_TIMEOUT),
             };
@@ -127,8 +163,15 @@ impl Wait {
         }
     }
 
-    fn observe(&self, current: &Observation, sockets: &BTreeSet<ExposedPort>, now: BootTime) -> Observation {
-        let ports = sockets.intersection(&self.declared).copied().collect_set();
+    /// `sockets` are reachable from outside, while `bound` includes the TCP ports on localhost.
+    fn observe(
+        &self,
+        current: &Observation,
+        sockets: &BTreeSet<ExposedPort>,
+        bound: &BTreeSet<u16>,
+        now: BootTime,
+    ) -> Observation {
+        let (ports, image_ports) = (sockets & &self.declared, sockets & &self.image_ports);
         // Clients bind UDP ports too.
         let any = !ports.is_empty() || !sockets.iter().all(is_udp);
         let is_met = match &self.awaited {
@@ -138,36 +181,52 @@ impl Wait {
             Awaited::AllOf(awaited) => awaited.is_subset(sockets),
         };
         let waited = now.since(self.began);
+        let served = self.requested.as_ref().map(|requested| &requested.ports & sockets).unwrap_or_default();
+        let is_elsewhere =
+            bound.iter().copied().map(tcp).any(|port| !served.contains(&port) && !self.optional.contains(&port));
+        let elsewhere_since = is_elsewhere.then(|| current.elsewhere_since.unwrap_or(waited));
+        let limit = match self.allowance {
+            Some(allowance) if !is_met => allowance.duration(self.timeout, elsewhere_since.unwrap_or(Duration::MAX)),
+            _ => self.timeout,
+        };
         let state = match current.state {
             Listener::Found => Listener::Found,
-            _ if is_met => Listener::Found,
+            _ if is_met && self.optional.is_subset(sockets) => Listener::Found,
             Listener::Overdue => Listener::Overdue,
             _ if waited < REPORT_DELAY => Listener::Expected,
-            _ if waited < self.timeout => Listener::Awaited,
-            _ if self.requested.as_ref().is_some_and(|requested| requested.is_required) => Listener::Failed,
+            _ if waited < limit => Listener::Awaited,
+            _ if !is_met && self.is_required() => Listener::Failed,
             _ => Listener::Overdue,
         };
-        let cause = self.cause(state, sockets);
+        let cause = self.cause(state, is_met, sockets, limit);
         if !state.is_up() {
-            return Observation { state, cause, listeners: None, is_final: false };
+            // Half the timeout is longer than the predecessor took. Until then, clients are better off waiting.
+            let has_some_ports = !served.is_empty() && waited >= self.timeout / 2;
+            return Observation { state, cause, has_some_ports, elsewhere_since, ..Observation::default() };
         }
-        let has_all = any && ports == self.declared;
+        let has_all = any && ports == self.declared && image_ports == self.image_ports;
         let has_role = any || self.declared.is_empty() && !self.may_be_job;
         let is_final = state == Listener::Found && (has_all || has_role && waited >= OBSERVATION_TIME);
         let listeners = match &current.listeners {
             // A program that is about to exit has closed its sockets.
-            Some(known) if !any || known.any && known.ports == ports => known.clone(),
-            _ => Listeners { ports, any, start_time: self.started.map(|started| now.since(started)) },
+            Some(known) if !any || known.any && known.ports == ports && known.image_ports == image_ports => {
+                known.clone()
+            }
+            _ => Listeners { ports, any, start_time: self.started.map(|started| now.since(started)), image_ports },
         };
-        Observation { state, cause, listeners: Some(listeners), is_final }
+        Observation { state, cause, listeners: Some(listeners), is_final, ..Observation::default() }
     }
 
-    fn cause(&self, state: Listener, sockets: &BTreeSet<ExposedPort>) -> Option<Cause> {
+    fn is_required(&self) -> bool {
+        self.requested.as_ref().is_some_and(|requested| requested.is_required)
+    }
+
+    fn cause(&self, state: Listener, is_met: bool, sockets: &BTreeSet<ExposedPort>, limit: Duration) -> Option<Cause> {
         let missing = match &self.awaited {
-            Awaited::Nothing => return None,
-            Awaited::AnyPort => "any port".to_owned(),
-            Awaited::OneOf(ports) => port_list(ports.iter(), " or "),
-            Awaited::AllOf(ports) => port_list(ports.difference(sockets), " and "),
+            Awaited::AnyPort if !is_met => "any port".to_owned(),
+            Awaited::OneOf(ports) if !is_met => port_list(ports.iter(), " or "),
+            Awaited::AllOf(ports) if !is_met => port_list(ports.difference(sockets), " and "),
+            _ => port_list(self.optional.difference(sockets), " and "),
         };
         let reason = match state {
             Listener::Found => return None,
@@ -177,12 +236,17 @@ impl Wait {
             ),
             Listener::Failed => format!(
                 "it does not listen on {missing} after {}s, or only on localhost; check the port and the program's \
-                 address, remove an unused port from the file, or give a slow program a probe with a start_period",
-                self.timeout.as_secs()
+                 address, or give a slow program a probe with a start_period. `rctl apply --force` accepts the \
+                 closed port",
+                limit.as_secs()
             ),
         };
         Some(Cause::NotReady { reason })
     }
+}
+
+fn tcp(port: u16) -> ExposedPort {
+    ExposedPort { port, protocol: Protocol::Tcp }
 }
 
 fn is_udp(port: &ExposedPort) -> bool {
@@ -220,15 +284,25 @@ pub(super) async fn listens<R: Runtime>(runtime: &R, task: &TaskId, ports: &BTre
     ports.is_empty() || read_sockets(runtime, task, false).await.iter().any(|socket| ports.contains(&socket.port))
 }
 
+/// Whether the container listens on any TCP port, even if only on localhost.
+pub(super) async fn has_port<R: Runtime>(runtime: &R, task: &TaskId) -> bool {
+    !bound_ports(runtime, task).await.is_empty()
+}
+
+async fn bound_ports<R: Runtime>(runtime: &R, task: &TaskId) -> BTreeSet<u16> {
+    empty_after_error(task, runtime.bound_ports(task).await)
+}
+
 async fn read_sockets<R: Runtime>(runtime: &R, task: &TaskId, with_udp: bool) -> BTreeSet<ExposedPort> {
-    match runtime.listening_ports(task, with_udp).await {
-        Ok(sockets) => sockets,
-        // The usual reason is an exit, which has its own watcher.
-        Err(error) => {
-            tracing::debug!(%task, "cannot list the container's sockets: {error}");
-            BTreeSet::new()
-        }
-    }
+    empty_after_error(task, runtime.listening_ports(task, with_udp).await)
+}
+
+/// The usual reason for an error is an exit, which has its own watcher.
+fn empty_after_error<T>(task: &TaskId, sockets: std::io::Result<BTreeSet<T>>) -> BTreeSet<T> {
+    sockets.unwrap_or_else(|error| {
+        tracing::debug!(%task, "cannot list the container's sockets: {error}");
+        BTreeSet::new()
+    })
 }
 
 #[cfg(test)]
@@ -253,15 +327,24 @@ mod tests {
             any: true,
             timeout: LISTEN_TIMEOUT,
             is_required,
+            ..AwaitedListeners::default()
         });
-        Wait::new(&assignment, Some([80, 9100].into()), Some(BootTime(Duration::ZERO)), BootTime(Duration::ZERO))
+        Wait::new(
+            &assignment,
+            None,
+            StartAllowance::default(),
+            Some([80, 9100].into()),
+            Some(BootTime(Duration::ZERO)),
+            BootTime(Duration::ZERO),
+        )
     }
 
     /// The observations of these sockets at these seconds.
     fn play<const N: usize>(wait: &Wait, samples: [(u64, &[&str]); N]) -> [Observation; N] {
         let mut current = Observation::default();
         samples.map(|(seconds, sockets)| {
-            current = wait.observe(&current, &ports(sockets), BootTime(Duration::from_secs(seconds)));
+            let bound = ports(sockets).iter().filter(|port| !is_udp(port)).map(|port| port.port).collect();
+            current = wait.observe(&current, &ports(sockets), &bound, BootTime(Duration::from_secs(seconds)));
             current.clone()
         })
     }
@@ -278,11 +361,43 @@ mod tests {
 
     #[test]
     fn an_update_fails_without_each_port_of_its_predecessor_until_it_has_them() {
-        let samples: [(u64, &[&str]); 3] = [(1, &["9100"]), (30, &["9100", "80/udp"]), (60, &["80", "9100"])];
+        let samples: [(u64, &[&str]); 3] = [(1, &["9100"]), (300, &["9100", "80/udp"]), (360, &["80", "9100"])];
         let seen = play(&wait(Some(&["80", "9100"]), true), samples);
         assert_eq!(seen.each_ref().map(|it| it.state), [Awaited, Failed, Found]);
-        assert!(seen[1].cause.as_ref().unwrap().to_string().starts_with("it does not listen on port 80 after 30s"));
+        assert!(seen[1].cause.as_ref().unwrap().to_string().starts_with("it does not listen on port 80 after 300s"));
+        assert_eq!(seen.map(|seen| seen.has_some_ports), [false, true, false]);
         assert_eq!(play(&wait(Some(&["80", "9100"]), false), samples)[1].state, Overdue, "a restart");
+    }
+
+    #[test]
+    fn an_update_fails_early_only_if_it_keeps_listening_elsewhere_and_has_no_data() {
+        let mut wait = wait(Some(&["80"]), true);
+        let samples: [(u64, &[&str]); 4] = [(45, &[]), (46, &["3000"]), (76, &["3000"]), (300, &["3000"])];
+        assert_eq!(play(&wait, samples).map(|seen| seen.state), [Awaited, Awaited, Failed, Failed]);
+        wait.allowance = Some(StartAllowance { earlier_failures: 0, has_writable_data: true });
+        assert_eq!(play(&wait, samples).map(|seen| seen.state), [Awaited, Awaited, Awaited, Failed]);
+        wait.allowance = Some(StartAllowance { earlier_failures: 1, has_writable_data: false });
+        assert_eq!(play(&wait, [(599, &[]), (600, &[])]).map(|seen| seen.state), [Awaited, Failed]);
+    }
+
+    #[test]
+    fn the_same_command_waits_for_the_image_ports_of_its_predecessor_but_does_not_need_them() {
+        let image = Prepared { exposed_ports: [4369, 5671, 5672].into(), ..Prepared::default() };
+        let states = |has_same_command| {
+            let awaited = AwaitedListeners {
+                any: true,
+                timeout: LISTEN_TIMEOUT,
+                image_ports: ports(&["4369", "5672"]),
+                has_same_command,
+                ..AwaitedListeners::default()
+            };
+            let assignment = Assignment { awaited_listeners: Some(awaited), ..crate::tests::restartable("a") };
+            let start = BootTime(Duration::ZERO);
+            let wait =
+                Wait::new(&assignment, Some(&image), StartAllowance::default(), Some([].into()), Some(start), start);
+            play(&wait, [(1, &["4369"]), (30, &["4369"]), (31, &["4369", "5672"])]).map(|seen| seen.state)
+        };
+        assert_eq!((states(true), states(false)), ([Awaited, Overdue, Found], [Found; 3]));
     }
 
     #[test]
@@ -295,7 +410,12 @@ mod tests {
     fn ports_are_recorded_as_they_open_but_not_as_the_program_exits() {
         let seen =
             play(&wait(None, false), [(1, &["80", "40000"]), (4, &["80", "9100"]), (5, &[]), (300, &["80", "9100"])]);
-        let expected = Listeners { ports: ports(&["80", "9100"]), any: true, start_time: Some(Duration::from_secs(4)) };
+        let expected = Listeners {
+            ports: ports(&["80", "9100"]),
+            any: true,
+            start_time: Some(Duration::from_secs(4)),
+            ..Listeners::default()
+        };
         assert_eq!(seen[0].listeners.as_ref().unwrap().ports, ports(&["80"]));
         assert!(seen[1..].iter().all(|it| it.listeners.as_ref() == Some(&expected)));
         assert_eq!(seen.map(|it| it.is_final), [false, false, false, true]);

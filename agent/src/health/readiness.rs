@@ -3,11 +3,11 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use roster_agent_containers::Runtime;
-use roster_model::{id::TaskId, task::Health};
+use roster_model::{assignment::Assignment, id::TaskId, listeners::LISTEN_TIMEOUT, task::Health};
 use roster_shim::clock::BootTime;
 use tokio::sync::mpsc;
 
-use super::{Subject, probe, verdict::Verdict};
+use super::{StartAllowance, Subject, listener, probe, verdict::Verdict};
 use crate::metrics::Metrics;
 
 /// A replica is flapping once its readiness has changed this often within [`FLAP_WINDOW`].
@@ -20,6 +20,9 @@ const FLAPPING_PAUSE: Duration = Duration::from_secs(1);
 /// Minimum time between reports that differ only in the probe's output, which may contain a timestamp. Every report is
 /// written to the Raft log.
 const OUTPUT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The least time that an update gets to be ready, unless its probe has a `start_period`.
+const READINESS_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What a container's readiness probes have found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,6 +64,23 @@ pub async fn watch<R: Runtime>(
     }
 }
 
+/// Returns the time waited, once an update's container has used up its allowance for `post_start` or to become ready.
+pub async fn await_timeout<R: Runtime>(runtime: &R, assignment: &Assignment, allowance: StartAllowance) -> Duration {
+    let start_period = assignment.spec.readiness.as_ref().and_then(|probe| probe.start_period);
+    let for_listeners = assignment.awaited_listeners.as_ref().map_or(LISTEN_TIMEOUT, |awaited| awaited.timeout);
+    let limit = start_period.unwrap_or(READINESS_TIMEOUT).max(for_listeners);
+    // A hook may be migrating although the program listens.
+    let port_ends_start = assignment.listen_ports.is_some() && assignment.spec.post_start.is_empty();
+    let (began, mut without_port) = (tokio::time::Instant::now(), Duration::ZERO);
+    while began.elapsed() < allowance.duration(limit, without_port) {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if !port_ends_start || !listener::has_port(runtime, &assignment.task).await {
+            without_port = began.elapsed();
+        }
+    }
+    began.elapsed()
+}
+
 /// Detects flapping. Pure.
 #[derive(Debug, Default)]
 struct Flaps {
@@ -100,6 +120,24 @@ mod tests {
         assert!(flaps.observe(false, at(126)));
         assert!(!flaps.observe(false, at(127)));
         assert!(!flaps.observe(true, at(128)), "the earlier changes are forgotten");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_update_gets_two_minutes_to_be_ready_if_it_listens_and_has_no_data() {
+        let runtime = crate::tests::memory::MemoryRuntime::default();
+        let mut assignment = Assignment { listen_ports: Some([80].into()), ..crate::tests::restartable("a") };
+        let seconds = async |assignment: &Assignment, has_writable_data| {
+            await_timeout(&runtime, assignment, StartAllowance { earlier_failures: 0, has_writable_data })
+                .await
+                .as_secs()
+        };
+        assert_eq!(seconds(&assignment, false).await, 300);
+        runtime.open_port(80);
+        assert_eq!((seconds(&assignment, false).await, seconds(&assignment, true).await), (120, 300));
+        let start_period = Some(Duration::from_secs(600));
+        Arc::make_mut(&mut assignment.spec).readiness =
+            Some(roster_model::spec::Healthcheck { start_period, ..Default::default() });
+        assert_eq!(seconds(&assignment, false).await, 600);
     }
 
     #[test]

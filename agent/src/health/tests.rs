@@ -30,7 +30,16 @@ async fn probed_every(
         start_interval: INTERVAL,
     };
     let (changes, received) = mpsc::channel(4);
-    let subject = Subject { task: task.clone(), check, started, taken_back, ports };
+    let subject = Subject {
+        task: task.clone(),
+        check,
+        started,
+        taken_back,
+        ports,
+        has_own_sockets: true,
+        expects_port: false,
+        can_wait_for_leader: true,
+    };
     tokio::spawn(watch(runtime.clone(), subject, Health::Starting, StartAllowance::default(), changes, Arc::default()));
     (runtime, task, received)
 }
@@ -90,6 +99,6 @@ async fn a_container_that_never_passes_is_unhealthy_on_schedule() {
 async fn early_probes_begin_when_the_container_listens() {
     let (runtime, _, mut changes) = probed_every(DEADLINE * 3, false, [5432].into()).await;
     assert!(tokio::time::timeout(DEADLINE, changes.recv()).await.is_err());
-    runtime.set_listening(5432);
+    runtime.open_port(5432);
     assert_eq!(next(&mut changes).await.unwrap().health, Health::Healthy);
 }

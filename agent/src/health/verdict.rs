@@ -15,6 +15,8 @@ use roster_model::{
 };
 use roster_shim::clock::BootTime;
 
+use super::allowance::StartAllowance;
+
 /// Maximum number of bytes kept of a probe's output.
 pub const OUTPUT_LIMIT: usize = 4096;
 
@@ -89,27 +91,6 @@ pub fn early_interval(age: Duration) -> Duration {
     (age / 4).clamp(Duration::from_millis(100), Duration::from_secs(1)).max(age / 60)
 }
 
-/// Decides how long a container that has never been healthy may run before it is replaced.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct StartAllowance {
-    /// The replica's consecutive failures before this container.
-    pub earlier_failures: u32,
-    /// An interrupted start may leave its data half initialized, or begin a recovery all over again.
-    pub has_writable_data: bool,
-}
-
-impl StartAllowance {
-    const MINIMUM_WITH_DATA: Duration = Duration::from_secs(300);
-    /// Keeps a start that really hangs from waiting for days.
-    const MAX_DOUBLINGS: u32 = 6;
-
-    /// `unhealthy_after` is the age at which the container turned unhealthy.
-    fn duration(self, unhealthy_after: Duration) -> Duration {
-        let first = if self.has_writable_data { unhealthy_after.max(Self::MINIMUM_WITH_DATA) } else { unhealthy_after };
-        first.saturating_mul(1 << self.earlier_failures.min(Self::MAX_DOUBLINGS))
-    }
-}
-
 /// The result of one probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProbeResult {
@@ -127,6 +108,8 @@ pub struct Verdict {
     was_healthy: bool,
     /// The container's age when it turned unhealthy, if this agent process saw that.
     unhealthy_after: Option<Duration>,
+    /// The container's age when it was last seen not to have opened a port.
+    without_port: Duration,
 }
 
 impl Verdict {
@@ -138,7 +121,15 @@ impl Verdict {
     /// The state of a container whose health is known from earlier probes.
     pub fn with_health(started: BootTime, health: Health) -> Self {
         let was_healthy = health == Health::Healthy;
-        Self { started, health, failures: 0, output: String::new(), was_healthy, unhealthy_after: None }
+        Self {
+            started,
+            health,
+            failures: 0,
+            output: String::new(),
+            was_healthy,
+            unhealthy_after: None,
+            without_port: Duration::ZERO,
+        }
     }
 
     pub fn health(&self) -> Health {
@@ -178,10 +169,19 @@ impl Verdict {
         before != self.health
     }
 
+    pub fn was_healthy(&self) -> bool {
+        self.was_healthy
+    }
+
+    /// Records that a program that is expected to open a port has not done so yet.
+    pub fn observe_no_port(&mut self, now: BootTime) {
+        self.without_port = now.since(self.started);
+    }
+
     /// Whether the container is unhealthy, and gets no more time.
     pub fn is_final(&self, check: &Check, allowance: StartAllowance, now: BootTime) -> bool {
         let scheduled = check.start_period.saturating_add(check.interval.saturating_mul(check.retries));
-        let limit = allowance.duration(self.unhealthy_after.unwrap_or(scheduled));
+        let limit = allowance.duration(self.unhealthy_after.unwrap_or(scheduled), self.without_port);
         self.health == Health::Unhealthy && (self.was_healthy || now.since(self.started) >= limit)
     }
 

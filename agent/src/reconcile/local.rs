@@ -10,7 +10,7 @@ use roster_model::{
     assignment::Assignment,
     cause::{Cause, StopReason},
     spec::{Hook, STOP_GRACE_PERIOD, TaskSpec},
-    task::{Health, LocalRestarts, Readiness, TaskState, TaskStatus},
+    task::{Handling, Health, Impairment, LocalRestarts, Readiness, TaskState, TaskStatus},
     time::Timestamp,
 };
 use roster_shim::clock::BootTime;
@@ -37,6 +37,10 @@ pub const START_TRIES: u32 = 3;
 pub const REPORT_DELAY: Duration = Duration::from_millis(25);
 /// Delay before a container that survived a kill is killed again.
 pub const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long an agent waits for a leader first. An election takes less, and so does a new agent's first session, before
+/// which its ledger may be out of date.
+pub const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// One task on this host.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -71,7 +75,14 @@ pub struct Facts {
     /// The controller has confirmed that no other host routes to the container.
     pub forgotten: bool,
     pub health: Health,
+    /// Set once the container is to be stopped as unhealthy.
     pub unhealthy: Option<Unhealthy>,
+    /// Set while a container that has been healthy is unhealthy.
+    pub impaired: Option<(Impairment, Unhealthy)>,
+    /// See [`Assignment::handling`].
+    pub handling: Option<Handling>,
+    /// The time after which it has failed its update by not becoming ready.
+    pub readiness_timeout: Option<Duration>,
     /// The output of a probe that failed, until one passes.
     pub failed_probe: Option<String>,
     /// Its `post_start` hooks have succeeded.
@@ -155,6 +166,9 @@ impl Default for Facts {
             forgotten: false,
             health: Health::None,
             unhealthy: None,
+            impaired: None,
+            handling: None,
+            readiness_timeout: None,
             failed_probe: None,
             post_started: false,
             ready: ReadyState::default(),
@@ -325,6 +339,36 @@ impl Facts {
         self.is_plain = spec.plain.is_some();
     }
 
+    /// Lets an unhealthy container be stopped, unless the leader may want to keep it. Returns when to check again.
+    pub fn apply_handling(
+        &mut self,
+        handling: Option<Handling>,
+        leader_lost: Option<BootTime>,
+        now: BootTime,
+    ) -> Option<BootTime> {
+        self.handling = handling;
+        let (_, unhealthy) = self.impaired.as_ref().filter(|_| self.unhealthy.is_none())?;
+        let deadline = leader_lost.map(|since| since.plus(LEADER_TIMEOUT));
+        if matches!(handling, None | Some(Handling::Replace)) || deadline.is_some_and(|deadline| deadline <= now) {
+            self.unhealthy = Some(unhealthy.clone());
+            return None;
+        }
+        deadline
+    }
+
+    fn impairment(&self, spec: &TaskSpec) -> Option<Impairment> {
+        // A stop that the agent has decided on leaves the leader nothing to decide.
+        if self.handling? != Handling::Replace && self.unhealthy.is_some() {
+            return None;
+        }
+        let has_some_ports = self.listener.as_ref().is_some_and(|observation| observation.has_some_ports);
+        match self.impaired {
+            Some(_) if self.awaits_listener() => Some(Impairment::Unresponsive),
+            Some((impairment, _)) => Some(impairment),
+            None => (has_some_ports && self.have_probes_passed(spec)).then_some(Impairment::MissingPorts),
+        }
+    }
+
     pub fn awaits_post_start(&self, spec: &TaskSpec) -> bool {
         !spec.post_start.is_empty() && !self.post_started
     }
@@ -352,6 +396,10 @@ impl Facts {
             true => "its post_start has not finished".to_owned(),
             false => format!("its readiness probe failed: {}", self.ready.output.as_ref()?.trim()),
         };
+        let reason = match self.readiness_timeout {
+            Some(timeout) => format!("it is not ready after {}s: {reason}", timeout.as_secs()),
+            None => reason,
+        };
         Some(Cause::NotReady { reason })
     }
 
@@ -370,7 +418,9 @@ impl Facts {
     pub fn is_serving(&self, spec: &TaskSpec) -> bool {
         match self.health {
             _ if spec.plain.is_some() => true,
-            _ if self.readiness(spec) == Readiness::NotReady || self.awaits_listener() => false,
+            _ if self.readiness(spec) == Readiness::NotReady => false,
+            _ if self.handling == Some(Handling::KeepTraffic) && self.impairment(spec).is_some() => true,
+            _ if self.awaits_listener() => false,
             Health::None | Health::Healthy => true,
             // An adopted container was serving before the agent restarted; only a failed check takes it out of
             // rotation.
@@ -430,12 +480,24 @@ fn running(assignment: &Assignment, facts: &Facts, started: &Started) -> TaskSta
     let no_listener = || facts.listener.as_ref()?.cause.clone();
     let listeners = facts.listener.as_ref().and_then(|observation| observation.listeners.clone());
     let health = match facts.listener_state() {
+        _ if facts.readiness_timeout.is_some() => Health::Unhealthy,
         _ if !facts.awaits_listener() || facts.health == Health::Unhealthy => facts.health,
         Some(Listener::Failed) if facts.have_probes_passed(&assignment.spec) => Health::Unhealthy,
         _ => Health::Starting,
     };
-    let cause = cause.or_else(|| facts.unhealthy.as_ref().map(Unhealthy::cause)).or(waits);
+    let impairment = facts.impairment(&assignment.spec);
+    let unhealthy = match (&facts.unhealthy, &facts.impaired) {
+        (Some(unhealthy), _) | (None, Some((_, unhealthy))) => Some(unhealthy.cause()),
+        // This cause tells the leader that the container is within its start allowance.
+        (None, None) if facts.health == Health::Unhealthy => {
+            Some(Cause::Unhealthy { failures: 0, output: facts.failed_probe.clone().unwrap_or_default() })
+        }
+        (None, None) => None,
+    };
+    let cause = cause.or(unhealthy).or(waits);
     TaskStatus {
+        impairment,
+        healthy_for: impairment.and(facts.healthy_for),
         cause: cause.or_else(|| facts.not_ready_cause(&assignment.spec)).or_else(failed_probe).or_else(no_listener),
         readiness: facts.readiness(&assignment.spec),
         flapping: facts.ready.flapping,

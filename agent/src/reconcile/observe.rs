@@ -17,7 +17,7 @@ use roster_model::{
 };
 use roster_shim::clock::{self, BootTime};
 use roster_util::error::Chain;
-use tokio::task::{AbortHandle, JoinError};
+use tokio::task::JoinError;
 use tracing::{debug, error, info, warn};
 
 use super::{
@@ -55,6 +55,14 @@ impl<R: Runtime> Reconciler<R> {
                     && work.listener_watch.take().is_some()
                 {
                     local.facts.listener = Some(observation);
+                    self.dirty.insert(task);
+                }
+            }
+            Event::ReadinessTimeout { task, waited } => {
+                if let (Some(local), Some(work)) = (self.tasks.get_mut(&task), self.task_work.get_mut(&task))
+                    && work.readiness_timer.take().is_some()
+                {
+                    local.facts.readiness_timeout = Some(waited);
                     self.dirty.insert(task);
                 }
             }
@@ -229,12 +237,16 @@ impl<R: Runtime> Reconciler<R> {
         }
         local.facts.health = change.health;
         local.facts.failed_probe = (!change.passed).then(|| change.output.clone());
+        local.facts.impaired = None;
         if change.is_final && !local.facts.is_plain {
             if let Some(work) = self.task_work.get_mut(&change.task) {
                 work.timings.unwell = Some(change.since);
-                work.probes.iter().for_each(AbortHandle::abort);
             }
-            local.facts.unhealthy = Some(Unhealthy { failures: change.failures, output: change.output });
+            let unhealthy = Unhealthy { failures: change.failures, output: change.output };
+            match change.impairment {
+                Some(impairment) => local.facts.impaired = Some((impairment, unhealthy)),
+                None => local.facts.unhealthy = Some(unhealthy),
+            }
         }
         self.dirty.insert(change.task);
     }

@@ -14,11 +14,7 @@ use roster_model::{
 };
 use roster_shim::clock::BootTime;
 
-use super::local::{Facts, Local};
-
-/// How long an agent waits for a leader first. An election takes less, and so does a new agent's first session, before
-/// which its ledger may be out of date.
-pub const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+use super::local::{Facts, LEADER_TIMEOUT, Local};
 
 /// When to restart a task that has an outcome, and its restarts including that one. `None`: only a leader may decide.
 pub fn decide(

@@ -7,7 +7,7 @@ use roster_agent_containers::{Phase, Runtime};
 use roster_model::{
     assignment::Assignment,
     id::TaskId,
-    task::{Desired, Health},
+    task::{Desired, Health, Readiness},
 };
 use roster_shim::clock::BootTime;
 use roster_util::error::Chain;
@@ -19,9 +19,10 @@ use super::{
     local::{Facts, RETRY},
 };
 use crate::health::{
-    self, StartAllowance, Subject,
+    self, Check, StartAllowance, Subject,
     listener::{self, Observation, Wait},
     readiness,
+    verdict::Probe,
 };
 
 impl<R: Runtime> Reconciler<R> {
@@ -31,6 +32,7 @@ impl<R: Runtime> Reconciler<R> {
         self.watch_begin(assignment);
         self.start_probes(assignment);
         self.watch_listeners(assignment);
+        self.limit_readiness(assignment);
     }
 
     fn start_probes(&mut self, assignment: &Assignment) {
@@ -40,19 +42,11 @@ impl<R: Runtime> Reconciler<R> {
         let (Some(Phase::Running(started)), true) = (&local.phase, is_observed(assignment, facts)) else {
             return work.stop_probes();
         };
-        let ports =
-            || facts.prepared.as_ref().map(|image| listener::expected_ports(assignment, image)).unwrap_or_default();
         if work.readiness_probes.is_none()
             && !facts.awaits_post_start(&assignment.spec)
             && let Some(check) = assignment.spec.readiness.as_ref().and_then(health::resolve_readiness)
         {
-            let subject = Subject {
-                task: task.clone(),
-                check,
-                started: started.since_boot,
-                taken_back: facts.taken_back,
-                ports: ports(),
-            };
+            let subject = subject(assignment, facts, check, started.since_boot);
             let (runtime, changes) = (self.parts.runtime.clone(), self.readiness_changes.0.clone());
             let watch = readiness::watch(runtime, subject, facts.ready.clone(), changes, self.parts.metrics.clone());
             work.readiness_probes = Some(tokio::spawn(watch).abort_handle());
@@ -66,14 +60,10 @@ impl<R: Runtime> Reconciler<R> {
             facts.health = self.parts.journal.record(task).and_then(|record| record.health).unwrap_or(Health::Starting);
         }
         let taken_back = facts.taken_back || judged;
-        let subject = Subject { task: task.clone(), check, started: started.since_boot, taken_back, ports: ports() };
-        let allowance = StartAllowance {
-            earlier_failures: facts.restarts.as_ref().map_or(assignment.restarts, |local| local.failures),
-            has_writable_data: prepared.has_volumes || assignment.spec.has_writable_data(),
-        };
+        let subject = Subject { taken_back, ..subject(assignment, facts, check, started.since_boot) };
         let (runtime, changes, metrics) =
             (self.parts.runtime.clone(), self.changes.0.clone(), self.parts.metrics.clone());
-        let watch = health::watch(runtime, subject, facts.health, allowance, changes, metrics);
+        let watch = health::watch(runtime, subject, facts.health, allowance(assignment, facts), changes, metrics);
         work.probes = Some(tokio::spawn(watch).abort_handle());
     }
 
@@ -93,7 +83,9 @@ impl<R: Runtime> Reconciler<R> {
         }
         let wait = match &work.listener_wait {
             Some(wait) => wait.clone(),
-            None if facts.taken_back => Wait::new(assignment, None, None, BootTime::now()),
+            None if facts.taken_back => {
+                Wait::new(assignment, None, allowance(assignment, facts), None, None, BootTime::now())
+            }
             None if facts.have_probes_passed(&assignment.spec) => {
                 let has_probe = facts.health != Health::None || assignment.spec.readiness.is_some();
                 let first_ports = match &facts.prepared {
@@ -101,7 +93,14 @@ impl<R: Runtime> Reconciler<R> {
                     _ => None,
                 };
                 facts.listener = Some(Observation::default());
-                Wait::new(assignment, first_ports, Some(started.since_boot), BootTime::now())
+                Wait::new(
+                    assignment,
+                    facts.prepared.as_ref(),
+                    allowance(assignment, facts),
+                    first_ports,
+                    Some(started.since_boot),
+                    BootTime::now(),
+                )
             }
             None => return,
         };
@@ -112,6 +111,30 @@ impl<R: Runtime> Reconciler<R> {
             work.listener_watch = Some(self.work.spawn(async move {
                 let observation = wait.next_observation(&*runtime, &task, &current).await;
                 Event::Listener { task, observation }
+            }));
+        }
+    }
+
+    /// Times an update's `post_start` and first readiness, from when its healthcheck has passed.
+    fn limit_readiness(&mut self, assignment: &Assignment) {
+        let task = &assignment.task;
+        let (Some(local), Some(work)) = (self.tasks.get_mut(task), self.task_work.get_mut(task)) else { return };
+        let facts = &mut local.facts;
+        let is_awaited = assignment.update_retries.is_some()
+            && matches!(local.phase, Some(Phase::Running(_)))
+            && is_observed(assignment, facts)
+            && facts.readiness(&assignment.spec) == Readiness::NotReady
+            && matches!(facts.health, Health::None | Health::Healthy)
+            && self.parts.journal.record(task).is_none_or(|record| record.ready.is_none());
+        if !is_awaited {
+            work.readiness_timer.take().inspect(AbortHandle::abort);
+            facts.readiness_timeout = None;
+        } else if work.readiness_timer.is_none() && facts.readiness_timeout.is_none() {
+            let (runtime, allowance, assignment) =
+                (self.parts.runtime.clone(), allowance(assignment, facts), assignment.clone());
+            work.readiness_timer = Some(self.work.spawn(async move {
+                let waited = readiness::await_timeout(&*runtime, &assignment, allowance).await;
+                Event::ReadinessTimeout { task: assignment.task, waited }
             }));
         }
     }
@@ -139,6 +162,35 @@ impl<R: Runtime> Reconciler<R> {
             });
             work.begin_watch = Some(watch);
         }
+    }
+}
+
+fn subject(assignment: &Assignment, facts: &Facts, check: Check, started: BootTime) -> Subject {
+    let ports = facts.prepared.as_ref().map(|image| listener::expected_ports(assignment, image)).unwrap_or_default();
+    let has_own_sockets = assignment.listen_ports.is_some();
+    let is_server = !ports.is_empty()
+        || assignment.awaited_listeners.as_ref().is_some_and(|awaited| awaited.any)
+        || has_own_sockets && matches!(check.probe, Probe::Network(_));
+    Subject {
+        task: assignment.task.clone(),
+        check,
+        started,
+        taken_back: facts.taken_back,
+        ports,
+        has_own_sockets,
+        // A worker's new version may migrate too.
+        expects_port: is_server || assignment.update_retries.is_some(),
+        can_wait_for_leader: assignment.spec.plain.is_none(),
+    }
+}
+
+fn allowance(assignment: &Assignment, facts: &Facts) -> StartAllowance {
+    let failures = facts.restarts.as_ref().map_or(assignment.restarts, |local| local.failures);
+    StartAllowance {
+        earlier_failures: failures.saturating_add(assignment.update_retries.unwrap_or_default()),
+        // The image of an adopted container may not be known yet.
+        has_writable_data: facts.prepared.as_ref().is_none_or(|image| image.has_volumes)
+            || assignment.spec.has_writable_data(),
     }
 }
 

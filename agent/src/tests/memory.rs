@@ -116,8 +116,8 @@ impl MemoryRuntime {
         self.world().prepared = prepared;
     }
 
-    pub(crate) fn set_listening(&self, port: u16) {
-        self.world().listening = [port].into();
+    pub(crate) fn open_port(&self, port: u16) {
+        self.world().listening.insert(port);
     }
 
     fn world(&self) -> MutexGuard<'_, World> {
@@ -285,6 +285,10 @@ impl Runtime for MemoryRuntime {
 
     async fn listening_ports(&self, _: &TaskId, _: bool) -> std::io::Result<BTreeSet<ExposedPort>> {
         Ok(self.world().listening.iter().map(|&port| ExposedPort { port, protocol: Protocol::Tcp }).collect())
+    }
+
+    async fn bound_ports(&self, _: &TaskId) -> std::io::Result<BTreeSet<u16>> {
+        Ok(self.world().listening.iter().copied().collect())
     }
 
     /// The hook `false` fails, and `hang` never returns.

@@ -57,7 +57,7 @@ async fn a_restart_of_the_agent_does_not_change_load_balancing() {
 async fn a_replica_without_a_probe_is_published_once_it_listens() {
     let bench = Bench::new();
     let agent = bench.agent();
-    bench.runtime.set_listening(9000);
+    bench.runtime.open_port(9000);
     bench
         .controller
         .want(set(1, [Assignment { listen_ports: Some([80, 443].into()), ..with_port(run_task("a", spec())) }]));
@@ -65,7 +65,7 @@ async fn a_replica_without_a_probe_is_published_once_it_listens() {
     assert!(!status.is_up() && bench.runtime.published().is_empty());
     assert_eq!(status.cause.unwrap().to_string(), "it does not listen on port 80 or 443 yet");
 
-    bench.runtime.set_listening(80);
+    bench.runtime.open_port(80);
     let status = bench.controller.until_task(&id("a"), |status| status.is_up()).await;
     assert_eq!((status.cause, bench.runtime.published().len()), (None, 1));
     agent.stop().await;
@@ -76,9 +76,15 @@ async fn a_replacement_that_does_not_listen_fails_also_after_a_restart_of_the_ag
     let bench = Bench::new();
     let agent = bench.agent();
     let ports = ExposedPort::parse("80").unwrap().collect();
-    let awaited = AwaitedListeners { ports, any: true, timeout: Duration::from_millis(200), is_required: true };
+    let awaited = AwaitedListeners {
+        ports,
+        any: true,
+        timeout: Duration::from_millis(200),
+        is_required: true,
+        ..Default::default()
+    };
     let task = with_port(run_task("a", with_healthcheck()));
-    bench.runtime.set_listening(9000);
+    bench.runtime.open_port(9000);
     bench
         .controller
         .want(set(1, [Assignment { listen_ports: Some([80].into()), awaited_listeners: Some(awaited), ..task }]));
@@ -90,7 +96,7 @@ async fn a_replacement_that_does_not_listen_fails_also_after_a_restart_of_the_ag
     let agent = bench.agent();
     let status = bench.controller.until_task(&id("a"), |status| status.health != Health::Unhealthy).await;
     assert_eq!(status.health, Health::Starting);
-    bench.runtime.set_listening(80);
+    bench.runtime.open_port(80);
     let status = bench.controller.until_task(&id("a"), |status| status.is_up()).await;
     assert_eq!(status.listeners.unwrap().ports.len(), 1);
     assert!(bench.calls("stop").is_empty());
@@ -103,11 +109,18 @@ async fn a_failed_replacement_is_up_once_its_port_is_no_longer_awaited() {
     let agent = bench.agent();
     let task = |ports: &str| {
         let ports = ExposedPort::parse(ports).unwrap().collect();
-        let awaited = AwaitedListeners { ports, any: true, timeout: Duration::from_millis(200), is_required: true };
+        let awaited = AwaitedListeners {
+            ports,
+            any: true,
+            timeout: Duration::from_millis(200),
+            is_required: true,
+            ..Default::default()
+        };
         let task = with_port(run_task("a", spec()));
         Assignment { listen_ports: Some([80].into()), awaited_listeners: Some(awaited), ..task }
     };
-    bench.runtime.set_listening(80);
+    bench.runtime.open_port(80);
+    bench.runtime.open_port(9000);
     bench.controller.want(set(1, [task("80-81")]));
     bench.controller.until_task(&id("a"), |status| status.health == Health::Unhealthy).await;
     bench.controller.want(set(2, [task("80")]));

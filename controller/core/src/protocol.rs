@@ -138,6 +138,10 @@ pub const SNAPSHOTS: u32 = 8;
 /// The version that added `unlimited_pids` to specs.
 pub const UNLIMITED_PIDS: u32 = 9;
 
+/// The version that added repairs by an apply, retries of updates, the listeners of earlier specs, and the handling of
+/// impaired tasks.
+pub const CONVERGENCE: u32 = 9;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {

@@ -232,6 +232,9 @@ pub struct Service {
     /// Kept until the replacements that needed them are complete.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub preparations: preparation::PreparationResults,
+    /// Where its last specs that have worked listened, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub past_listeners: Vec<listeners::PastListeners>,
 }
 
 /// A job's position in its schedule.
@@ -289,6 +292,7 @@ impl Service {
             anonymous_volumes: OrdMap::new(),
             image_architectures: BTreeMap::new(),
             preparations: OrdMap::new(),
+            past_listeners: Vec::new(),
         }
     }
 

@@ -12,7 +12,7 @@ use std::{
 };
 
 use roster_controller_core::{
-    protocol::{FALLBACK, PAST_RUNS, SAFE_UPDATES},
+    protocol::SAFE_UPDATES,
     state::{ClusterState, Service, command::Change},
 };
 use roster_model::{
@@ -28,22 +28,19 @@ use super::{
     cache::PlanCache,
     clock::Clock,
     locality::placement::{ServiceSlots, on_unschedulable_nodes},
-    policy::{
-        budget::{Budget, Disruption},
-        depends_on::{self, Start},
-        spec_version,
-        update::Update,
-        wait::Wait,
-    },
+    policy::budget::{Budget, Disruption},
     replica::{
+        depends_on::{self, Start},
         desired_slots::DesiredSlots,
-        fallback,
         former_writers::FormerWriters,
         lost::{Reachability, reachability},
         partner::Partner,
-        record::TaskRecord,
+        spec_version,
+        update::Update,
+        verdict::judge,
     },
     scheduler::{Hosts, Requirements},
+    wait::Wait,
 };
 
 /// This many characters of a cause count as one change toward `MAX_CHANGES`.
@@ -170,10 +167,12 @@ impl Draft {
         }
         self.check_dependencies(service, service.spec_version, false).map_err(Wait::Dependencies)?;
         let mut hosts = self.projected_hosts(service);
-        let record = TaskRecord::new(&self.state, service, last, &self.clock);
         match self.prepare(&mut hosts, service, last, service.spec_version, true) {
-            // A version that has only failed is not run again to bridge the wait.
-            Err(Wait::Preparation(_)) if record.has_failed() && !record.has_lasted => Ok(()),
+            Err(Wait::Preparation(_))
+                if !spec_version::runs_during_preparation(&self.state, service, last, &self.clock) =>
+            {
+                Ok(())
+            }
             prepared => prepared,
         }
     }
@@ -272,16 +271,10 @@ impl Draft {
         let Some(last) = replaces.as_ref().and_then(|last| self.state.tasks.get(last)) else {
             return PastRuns::default();
         };
-        let last = TaskRecord::new(&self.state, service, last, &self.clock);
-        let mut past = PastRuns::default();
-        if last.task.spec_version != *version {
-            past.was_broken =
-                self.state.controllers_support(SAFE_UPDATES) && self.update(service).broken_before.contains(slot);
-        } else if self.state.controllers_support(PAST_RUNS) {
-            past = last.past_runs(&self.clock);
+        let mut past = spec_version::past_runs(&self.state, service, last, *version, &self.clock);
+        if last.spec_version != *version && self.state.controllers_support(SAFE_UPDATES) {
+            past.was_broken = self.update(service).broken_before.contains(slot);
         }
-        past.can_fall_back =
-            self.state.controllers_support(FALLBACK) && fallback::is_safe_after(&self.state, service, &last);
         past
     }
 
@@ -358,7 +351,7 @@ fn cached_update(
     service: &Service,
     clock: &Clock,
 ) -> Arc<Update> {
-    let compute = || Arc::new(Update::new(state, service, &DesiredSlots::of(state, service, clock), clock));
+    let compute = || Arc::new(judge(state, service, &DesiredSlots::of(state, service, clock), clock));
     Arc::clone(cache.entry(service.id.clone()).or_insert_with(compute))
 }
 
@@ -395,6 +388,8 @@ fn weight(change: &Change) -> usize {
         | Change::KeepEarlier { .. }
         | Change::ForgetPreparations { .. }
         | Change::HoldUpdate { .. }
+        | Change::RetryUpdate { .. }
+        | Change::HandleTask { .. }
         | Change::Balanced { .. } => None,
     };
     let length = match cause {

@@ -10,9 +10,9 @@
 //! | module | job |
 //! |---|---|
 //! | [`locality`] | which nodes a replica may use |
-//! | [`replica`] | one record of how each replica is doing, and when it restarts |
+//! | [`replica`] | how each replica is doing, when it may start, and the verdict on an update |
 //! | [`scheduler`] | which node a task gets |
-//! | [`policy`] | the phase of an update, dependencies, and the disruption budget |
+//! | [`policy`] | the disruption budget |
 //! | [`draft`] | the plan under construction |
 //! | [`steps`] | the decisions, which [`pass`] runs in order |
 //! | [`status`], [`dry_runs`] | what users see, and what a change would do |
@@ -42,6 +42,7 @@ mod status;
 mod steps;
 #[cfg(test)]
 mod tests;
+mod wait;
 #[cfg(any(test, feature = "test-support"))]
 pub mod world;
 
@@ -73,9 +74,8 @@ pub use self::{
 };
 use self::{
     draft::Draft,
-    policy::depends_on,
-    replica::replacement,
-    steps::{drain, reap, rebalance, sharing, slot},
+    replica::{depends_on, replacement},
+    steps::{drain, reap, rebalance, sharing, slot, succession, verdict},
 };
 pub use roster_controller_core::state::HISTORY;
 
@@ -188,6 +188,14 @@ fn pass(state: &ClusterState, clock: &Clock, seed: u64, memory: &mut PlanCache) 
     draft.refresh();
     drain::explain(&mut draft, &stuck);
     draft.explain_unplaced();
+    // These steps depend on what the pass has done to other replicas and services.
+    for id in state.services.keys() {
+        if let Some(service) = draft.state.services.get(id).filter(|_| !draft.is_steady(id)).cloned() {
+            succession::reconcile(&mut draft, &service);
+            verdict::handle_impaired(&mut draft, &service);
+            verdict::retry(&mut draft, &service);
+        }
+    }
     draft.recheck_dependencies();
     sharing::reconcile(&mut draft);
     reap::reconcile(&mut draft);

@@ -2,12 +2,12 @@
 
 pub(crate) mod cron;
 pub(crate) mod drain;
-pub(crate) mod failed_update;
 pub(crate) mod hold;
 pub(crate) mod reap;
 pub(crate) mod rebalance;
 pub(crate) mod removal;
-pub(crate) mod rollback;
 pub(crate) mod rollout;
 pub(crate) mod sharing;
 pub(crate) mod slot;
+pub(crate) mod succession;
+pub(crate) mod verdict;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use roster_controller_core::{
-    protocol::{FALLBACK, SAFE_UPDATES},
+    protocol::{CONVERGENCE, FALLBACK, SAFE_UPDATES},
     state::{
         ClusterState, CopyReason, MoveOptions, MovePhase, MoveStep, OneOff, SnapshotStep,
         command::{Change, Command, Entry, Findings, Outcome},
@@ -152,6 +152,7 @@ impl World {
         if self.state.controllers_support(SAFE_UPDATES) {
             found.never_up = crate::never_up(&self.state, &stack.name, &self.clock);
         }
+        found.supports_convergence = self.state.controllers_support(CONVERGENCE);
         found.supports_fallback = self.state.controllers_support(FALLBACK);
         self.apply(Command::PutStack { stack, prune, base: None, record: None, found })
     }

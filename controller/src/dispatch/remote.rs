@@ -24,7 +24,7 @@ use roster_model::{
     network::NetworkSettings,
     node::NodeState,
     remote::{Host, Hosts, RemoteDiff, RemoteReplica, Replacements, Standing},
-    task::{Desired, Readiness, Task, TaskState},
+    task::{Desired, Handling, Readiness, Task, TaskState},
 };
 use roster_proto::wire;
 use tonic::Status;
@@ -130,8 +130,9 @@ fn replica(state: &ClusterState, task: &Task, ready: &BTreeSet<NodeId>) -> Optio
     let stays = task.desired == Desired::Run && !task.paused && !task.status.paused && !is_shut_down;
     // An unhealthy task that still gets time to start keeps its own name, which its peers may need.
     let is_being_replaced = matches!(task.status.cause, Some(Cause::Unhealthy { failures: 1.., .. }));
-    let runs = task.status.state == TaskState::Running && !is_being_replaced;
-    let standing = match (stays && runs, task.is_up()) {
+    let keeps_traffic = task.status.handling == Handling::KeepTraffic;
+    let runs = task.status.state == TaskState::Running && (keeps_traffic || !is_being_replaced);
+    let standing = match (stays && runs, task.is_up() || keeps_traffic) {
         (false, _) => Standing::Hidden,
         (true, _) if task.status.readiness == Readiness::NotReady => {
             if ready.contains(&node) {

@@ -97,10 +97,12 @@ impl Autoscaler {
     ) -> (Load, Option<String>) {
         let (mut load, mut problem) = (Load::default(), None);
         let monitor = service.update_policy().monitor;
-        // A replica that has stopped being ready still counts, or an overloaded service would never be scaled up.
+        // A replica that has stopped being ready or healthy still counts, or an overloaded service would never be scaled up.
         let counts = |task: &&Arc<Task>| {
-            let is_up = task.status.has_come_up() && task.node.as_ref().is_some_and(|node| state.node_is_ready(node));
-            task.desired == Desired::Run && is_up && clock.since_transition(task) >= monitor
+            let has_lasted = task.status.has_come_up() && clock.since_transition(task) >= monitor;
+            task.desired == Desired::Run
+                && (has_lasted || task.status.impairment.is_some())
+                && task.node.as_ref().is_some_and(|node| state.node_is_ready(node))
         };
         for task in state.tasks_of(&service.id).filter(counts) {
             let Some(node) = &task.node else { continue };

@@ -7,7 +7,7 @@ pub(super) mod sources;
 
 use roster_client::{
     Client, ConnectOptions, Volumes,
-    apply::{Wanted, apply_plan, request_plan, take_snapshots},
+    apply::{ApplyOptions, Wanted, apply_plan, request_plan, take_snapshots},
     converge::Goal,
     force,
     images::Purpose,
@@ -66,7 +66,7 @@ pub(super) async fn apply(args: Apply, options: &ConnectOptions) -> Result<Outco
     let carried = plan_and_apply(
         &mut client,
         &wanted,
-        args.spec.prune,
+        ApplyOptions { prune: args.spec.prune, force: args.force },
         (!args.quiet).then_some(args.spec.reveal),
         (!args.no_snapshot).then(|| roster_client::volumes_over(transport.clone())),
         Some(guard),
@@ -89,7 +89,7 @@ pub(super) async fn apply(args: Apply, options: &ConnectOptions) -> Result<Outco
             false => converged(&mut client, (version, plan.clone()), waiting, args.quiet).await,
         }
     };
-    let ending = force::updates(args.force.force, services, options, wait).await?;
+    let ending = force::updates(args.force, services, options, wait).await?;
     // The nodes have pulled their images by now.
     warn(warnings::check_images(&transport, &loaded.stack, unchecked.unwrap_or_default()).await);
     if ending == Outcome::Done && !waiting.detach {
@@ -125,7 +125,7 @@ fn warn(report: Report) -> Vec<ServicePlan> {
 pub(super) async fn plan_and_apply(
     client: &mut Client,
     wanted: &Wanted,
-    prune: bool,
+    options: ApplyOptions,
     reveal: Option<Reveal>,
     mut snapshot_client: Option<Volumes>,
     mut guard: Option<ApplyGuard>,
@@ -134,7 +134,7 @@ pub(super) async fn plan_and_apply(
     let (mut tries, mut printed, mut is_confirmed) = (0, None, false);
     loop {
         tries += 1;
-        let plan = request_plan(client, wanted, prune).await?;
+        let plan = request_plan(client, wanted, options.prune).await?;
         match &mut guard {
             Some(guard) => guard.confirm_after(client, look(&plan)).await?,
             None => look(&plan).await,
@@ -170,7 +170,7 @@ pub(super) async fn plan_and_apply(
             take_snapshots(&mut volumes, &plan, |taken| print(&render::volumes::snapshot(taken))).await?;
         }
         let project = guard.as_ref().map(|guard| guard.project.clone());
-        match apply_plan(client, wanted, prune, plan.base, project).await.map_err(Error::from) {
+        match apply_plan(client, wanted, options, plan.base, project).await.map_err(Error::from) {
             Ok(version) => return Ok((version, plan)),
             Err(Error::Stale(_)) if tries < MAX_PLANS => {}
             Err(error) => return Err(error),

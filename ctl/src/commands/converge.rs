@@ -94,7 +94,11 @@ async fn warn_of_closed_ports(client: &Client, seen: &Seen, mut warned: BTreeSet
         Some(Cause::NotReady { reason }) => Some((task.service.clone(), format!("{}: {reason}", task.name()))),
         _ => None,
     });
-    for (service, warning) in mismatches.into_iter().chain(overdue) {
+    let exited = seen.services.iter().filter(|view| view.finished > 0 && !view.ports.is_empty() && !view.spec.is_job());
+    let exited = exited.map(|ServiceView { id, .. }| {
+        (id.clone(), format!("{id} publishes a port, but has exited with code 0: `rctl restart {id}` runs it again"))
+    });
+    for (service, warning) in mismatches.into_iter().chain(overdue).chain(exited) {
         if warned.insert(service) {
             notice::warn(&warning);
         }

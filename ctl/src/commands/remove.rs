@@ -29,10 +29,11 @@ pub(super) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, E
     // Resolve all names before anything is removed.
     let (mut to_remove, mut of_containers, mut removed_stacks) = (Vec::new(), Vec::new(), Vec::new());
     for target in &args.targets {
+        let stack = target.strip_suffix('/').unwrap_or(target);
         match (resolve_target(target, &services), plain::among(&containers, target)?) {
             (Err(Error::NotFound(_)), Some(container)) => of_containers.push((target, container)),
-            (Err(Error::NotFound(_)), None) if args.volumes && has_left_volumes(target, options).await? => {
-                removed_stacks.push(target);
+            (Err(Error::NotFound(_)), None) if args.volumes && has_left_volumes(stack, options).await? => {
+                removed_stacks.push(stack);
             }
             (Err(missing @ Error::NotFound(_)), None) => {
                 let task = task(client, target).await?.ok_or(missing)?;
@@ -189,6 +190,12 @@ impl ToRemove {
 }
 
 fn resolve_target(target: &str, services: &[ServiceView]) -> Result<ToRemove, Error> {
+    if let Some(stack) = target.strip_suffix('/') {
+        return match services.iter().any(|view| view.id.stack.as_str() == stack) {
+            true => Ok(ToRemove::Stack(stack.to_owned())),
+            false => Err(Error::NotFound(format!("there is no stack {stack}: `rctl services` lists them"))),
+        };
+    }
     if target.contains('/') {
         return match services.iter().any(|view| view.id.to_string() == target) {
             true => Ok(ToRemove::Service(target.to_owned())),

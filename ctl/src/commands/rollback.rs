@@ -2,7 +2,7 @@
 
 use roster_client::{
     Client, ConnectOptions, all,
-    apply::{Wanted, request_plan},
+    apply::{ApplyOptions, Wanted, request_plan},
     force, lookup,
 };
 use roster_model::{
@@ -72,8 +72,16 @@ pub(super) async fn run(args: Rollback, client: &mut Client, options: &ConnectOp
     let reveal = (!args.quiet).then_some(args.reveal);
     // A revert has already kept the data that it replaced.
     let snapshot_client = (!args.data && !args.no_snapshot).then_some(volumes);
-    let (version, plan) =
-        apply::plan_and_apply(client, &wanted, args.prune, reveal, snapshot_client, None, async |_| {}).await?;
+    let (version, plan) = apply::plan_and_apply(
+        client,
+        &wanted,
+        ApplyOptions { prune: args.prune, force: false },
+        reveal,
+        snapshot_client,
+        None,
+        async |_| {},
+    )
+    .await?;
     let services = plan.services.iter().map(|service| service.service.clone()).collect_set();
     force::updates(
         args.force.force,

@@ -1,7 +1,12 @@
 //! Renders failures with their output and the next step, and downloads.
 
 use roster_client::diagnosis::Failure;
-use roster_model::{cause::Cause, id::ServiceId, time::Timestamp};
+use roster_model::{
+    cause::Cause,
+    id::ServiceId,
+    task::{Readiness, Task},
+    time::Timestamp,
+};
 use roster_proto::wire;
 
 use super::{
@@ -18,6 +23,25 @@ pub fn failure(Failure { service, name, cause, lines }: &Failure, now: Timestamp
         output(lines),
         next_step(service, cause)
     )
+}
+
+pub fn slow_start(task: &Task, lines: &[String], now: Timestamp) -> String {
+    let cause = task.status.cause.as_ref().map(|cause| format!(": {}", clean(&list::cause(cause, now))));
+    format!(
+        "{} is still starting{}\n{}  {}\n",
+        task.name(),
+        cause.unwrap_or_default(),
+        output(lines),
+        slow_start_advice(task)
+    )
+}
+
+pub fn slow_start_advice(task: &Task) -> String {
+    let mut advice = format!("It may be migrating, so Roster waits. `rctl rollout undo {}` goes back", task.service);
+    if matches!(task.status.cause, Some(Cause::NotReady { .. })) && task.status.readiness != Readiness::NotReady {
+        advice += ", and `rctl apply --force` accepts the closed port";
+    }
+    advice + "."
 }
 
 /// A container's lines, quoted.

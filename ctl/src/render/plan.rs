@@ -82,7 +82,9 @@ pub fn plan(plan: &StackPlan, now: Timestamp) -> String {
             new.volume
         );
     }
-    if plan.changes_anything() {
+    // An apply that changes nothing still ends the backoff of a replica.
+    let mut slots = plan.services.iter().flat_map(|service| &service.slots);
+    if plan.changes_anything() || slots.any(|slot| slot.action == SlotAction::Start) {
         let count =
             |action| plan.services.iter().flat_map(|service| &service.slots).filter(|s| s.action == action).count();
         let _ = writeln!(

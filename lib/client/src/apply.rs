@@ -20,6 +20,14 @@ pub enum Wanted {
     Earlier(wire::EarlierStack),
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ApplyOptions {
+    /// Removes the services that are not in the file.
+    pub prune: bool,
+    /// The new versions need not listen where the earlier ones did.
+    pub force: bool,
+}
+
 impl Wanted {
     fn services(&self) -> Vec<String> {
         if let Self::Services(_, names) = self { names.clone() } else { Vec::new() }
@@ -127,13 +135,20 @@ pub async fn take_snapshots(
 pub async fn apply_plan(
     client: &mut Client,
     wanted: &Wanted,
-    prune: bool,
+    ApplyOptions { prune, force }: ApplyOptions,
     base: Version,
     project: Option<String>,
 ) -> Result<Version, Error> {
     let (stack, earlier) = wanted.parts();
-    let request =
-        wire::ApplyRequest { stack, prune, base: Some(base.into()), project, earlier, services: wanted.services() };
+    let request = wire::ApplyRequest {
+        stack,
+        prune,
+        force,
+        base: Some(base.into()),
+        project,
+        earlier,
+        services: wanted.services(),
+    };
     Ok(Version(client.apply(request).await?.into_inner().version))
 }
 

@@ -48,6 +48,14 @@ impl Seen {
         latest.filter(|task| task.is_up() || task.status.state == TaskState::Complete).count()
     }
 
+    /// A replica of the service's update that is within its start allowance.
+    pub fn starting_task(&self, view: &ServiceView) -> Option<&Task> {
+        let mut tasks = self.tasks.iter().filter(|task| view.assessment.is_starting && task.service == view.id);
+        tasks.find(|task| {
+            task.spec_version == view.spec_version && task.status.state == TaskState::Running && !task.is_up()
+        })
+    }
+
     /// Whether a job, or a service that others wait on to complete, is still running, so that its result is not known
     /// yet.
     pub fn is_still_running(&self, view: &ServiceView) -> bool {
@@ -103,11 +111,12 @@ impl Goal {
             Verdict::Paused
         } else if reached {
             Verdict::Reached
-        } else if seen
-            .services
-            .iter()
-            .any(|view| self.services.contains(&view.id) && !ran_before(view) && view.has_failed_permanently())
-        {
+        } else if seen.services.iter().any(|view| {
+            self.services.contains(&view.id)
+                && !ran_before(view)
+                && view.has_failed_permanently()
+                && !view.assessment.awaits_retry
+        }) {
             // An earlier failure does not matter in a service that is being removed.
             Verdict::Stuck
         } else if seen
@@ -279,6 +288,7 @@ pub fn is_blocked(services: &[ServiceView], task: &Task) -> bool {
 fn is_on_hold(view: &ServiceView, tasks: &[Task]) -> bool {
     let begun = match &view.hold {
         None => return false,
+        Some(_) if view.assessment.awaits_retry => return false,
         Some(RolloutHold::Paused(_) | RolloutHold::Failed) => true,
         Some(RolloutHold::Canary { replicas }) => view.updated >= view.wanted.min(*replicas),
     };

@@ -9,7 +9,7 @@ use axum::{Json, extract::State};
 use prost::Message;
 use roster_client::{
     all,
-    apply::{Wanted, apply_plan, request_plan, take_snapshots},
+    apply::{ApplyOptions, Wanted, apply_plan, request_plan, take_snapshots},
     images::Purpose,
     lookup, owners,
     warnings::{Warning, check},
@@ -188,7 +188,8 @@ pub(crate) async fn run(State(app): Shared, Json(Confirmed { action, base }): Js
             }
             let plan = request_plan(&mut control, &wanted, prune).await?;
             take_snapshots(&mut roster_client::volumes_over(app.transport.clone()), &plan, |_| {}).await?;
-            apply_plan(&mut control, &wanted, prune, Version(base.version), None).await?;
+            apply_plan(&mut control, &wanted, ApplyOptions { prune, force: false }, Version(base.version), None)
+                .await?;
         }
         Call::Change(Change::Scale(request)) => _ = control.scale(request).await?,
         Call::Change(Change::Rollout(request)) => _ = control.change_rollout(request).await?,

@@ -19,7 +19,7 @@ use crate::{
     listeners::AwaitedListeners,
     network::{NetworkDiff, NetworkView},
     spec::{ExposedPort, FileId, FileSystem, LogLimits, RestartPolicy, TaskSpec, is_default},
-    task::Desired,
+    task::{Desired, Handling},
     time::Timestamp,
 };
 
@@ -75,6 +75,12 @@ pub struct Assignment {
     /// Set for a replacement, until it is up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub awaited_listeners: Option<AwaitedListeners>,
+    /// Set if its update fails unless it comes up in time: how often users have retried that update.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub update_retries: Option<u32>,
+    /// What to do while it is impaired. `None`: the agent does not wait for the leader's decision.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handling: Option<Handling>,
     /// The bind mount sources that pin it to the node, whose file systems must therefore be mounted.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub pinned_sources: BTreeSet<PathBuf>,
@@ -153,6 +159,8 @@ impl Assignment {
             listen_ports: None,
             exposed: BTreeSet::new(),
             awaited_listeners: None,
+            update_retries: None,
+            handling: None,
             pinned_sources: BTreeSet::new(),
         }
     }

@@ -23,6 +23,9 @@ pub struct Listeners {
     pub any: bool,
     /// The time from its start until it listened. `None`: its agent started later.
     pub start_time: Option<Duration>,
+    /// The other TCP ports of its image's `EXPOSE` on which it listens.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub image_ports: BTreeSet<ExposedPort>,
 }
 
 /// The last task that was up in a replica's place.
@@ -35,15 +38,21 @@ pub struct Predecessor {
 }
 
 /// What a replacement waits for before it is up.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AwaitedListeners {
     /// It must listen on all of these container ports.
     pub ports: BTreeSet<ExposedPort>,
     /// Without such ports, it must listen on any port.
     pub any: bool,
     pub timeout: Duration,
-    /// After the timeout, it has failed. Otherwise it then counts as up, with a warning.
+    /// It fails if it lacks one of `ports` for too long. Otherwise it then counts as up, with a warning.
     pub is_required: bool,
+    /// Its predecessor's [`Listeners::image_ports`], which are never required.
+    #[serde(default)]
+    pub image_ports: BTreeSet<ExposedPort>,
+    /// Otherwise it may be a worker that shares a server's image, and only `ports` say where it will listen.
+    #[serde(default)]
+    pub has_same_command: bool,
 }
 
 impl Predecessor {
@@ -74,7 +83,8 @@ impl Predecessor {
         }
         let is_required = is_update && !ports.is_empty();
         let timeout = if is_required { self.timeout() } else { self.timeout().min(MAX_OPTIONAL_TIMEOUT) };
-        AwaitedListeners { ports, any: self.listeners.any, timeout, is_required }
+        let image_ports = self.listeners.image_ports.clone();
+        AwaitedListeners { ports, any: self.listeners.any, timeout, is_required, image_ports, has_same_command: false }
     }
 }
 
@@ -98,7 +108,7 @@ mod tests {
     /// It published 8080:80, 53:53/udp and 53:53/tcp, exposed 9100, and used all but the TCP port 53.
     fn predecessor(start_time: Option<Duration>) -> Predecessor {
         let ports = [(80, Tcp), (53, Udp), (9100, Tcp)].map(|(port, protocol)| ExposedPort { port, protocol }).into();
-        let listeners = Listeners { ports, any: true, start_time };
+        let listeners = Listeners { ports, any: true, start_time, ..Listeners::default() };
         Predecessor::new(Version(1), listeners, &published(&[(8080, 80, Tcp), (53, 53, Udp), (53, 53, Tcp)]))
     }
 

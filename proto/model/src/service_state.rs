@@ -53,6 +53,12 @@ pub struct Assessment {
     /// Missed snapshots of its volumes, and data that a lost node has brought back.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub data_warnings: Vec<String>,
+    /// A replica of an update is within its start allowance, at whose end it is up or has failed.
+    #[serde(default)]
+    pub is_starting: bool,
+    /// The update has failed, but is retried when other services of its stack have been updated.
+    #[serde(default)]
+    pub awaits_retry: bool,
 }
 
 /// Tasks that Roster would stop if the service's disruption budget allowed it.

@@ -26,6 +26,7 @@ mod networks;
 pub mod order;
 pub mod placeholders;
 pub(crate) mod placement;
+mod program;
 mod restart;
 mod rights;
 pub mod rules;

@@ -121,6 +121,39 @@ pub struct TaskStatus {
     /// The controller adds this when it lists the task, from 0.5.0 on.
     #[serde(skip)]
     pub condition: Option<TaskCondition>,
+    /// Set while it runs without being up, and its agent waits for the leader's `handling`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub impairment: Option<Impairment>,
+    /// Only the controllers know this. It ends with the impairment.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub handling: Handling,
+    /// A user has sent it a signal to terminate, so exit code 0 is no completion. Only the controllers know this.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub was_signaled: bool,
+}
+
+/// Why a running task is not up, although it may be able to serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Impairment {
+    /// It listens on only some of its predecessor's ports. In all other cases, it has been healthy and no longer is.
+    MissingPorts,
+    /// Its probe has timed out. One with a longer timeout will tell `Slow` from `Unresponsive`.
+    Timeout,
+    /// Its probe passes, but too late.
+    Slow,
+    /// It listens, and its probe fails.
+    Errors,
+    Unresponsive,
+}
+
+/// The leader's decision about a task with an [`Impairment`], which depends on the service's other replicas.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Handling {
+    #[default]
+    NoTraffic,
+    KeepTraffic,
+    /// Its agent stops it as unhealthy.
+    Replace,
 }
 
 /// The controller's conclusion about whether a task works.
@@ -303,6 +336,9 @@ impl TaskStatus {
             keeps_completing: false,
             listeners: None,
             condition: None,
+            impairment: None,
+            handling: Handling::NoTraffic,
+            was_signaled: false,
         }
     }
 

@@ -25,6 +25,8 @@ impl From<Assessment> for wire::Assessment {
             blocked_update: it.blocked_update.map(blocked),
             blocked_moves: it.blocked_moves.map(blocked),
             data_warnings: it.data_warnings,
+            is_starting: it.is_starting,
+            awaits_retry: it.awaits_retry,
         }
     }
 }
@@ -41,6 +43,8 @@ impl TryFrom<wire::Assessment> for Assessment {
             blocked_update: optional("blocked_update", it.blocked_update)?,
             blocked_moves: optional("blocked_moves", it.blocked_moves)?,
             data_warnings: it.data_warnings,
+            is_starting: it.is_starting,
+            awaits_retry: it.awaits_retry,
         })
     }
 }

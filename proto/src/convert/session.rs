@@ -40,6 +40,8 @@ impl From<Assignment> for wire::Assignment {
             pinned_sources: assignment.pinned_sources.iter().map(|source| source.display().to_string()).collect(),
             exposed: assignment.exposed.iter().map(ToString::to_string).collect(),
             awaited_listeners: assignment.awaited_listeners.map(Into::into),
+            update_retries: assignment.update_retries,
+            handling: assignment.handling.map_or(wire::Handling::Unspecified, Into::into).into(),
             awaits_listener: assignment.listen_ports.is_some(),
             listen_ports: assignment.listen_ports.into_iter().flatten().map(Into::into).collect(),
         }
@@ -49,6 +51,7 @@ impl From<Assignment> for wire::Assignment {
 impl TryFrom<wire::Assignment> for Assignment {
     type Error = ConvertError;
     fn try_from(assignment: wire::Assignment) -> Result<Self, ConvertError> {
+        let handling = assignment.handling().try_into().ok();
         let listen_ports =
             assignment.listen_ports.iter().map(|number| port("listen_ports", *number)).try_collect_set()?;
         Ok(Self {
@@ -70,6 +73,8 @@ impl TryFrom<wire::Assignment> for Assignment {
             restart_policy: optional("restart_policy", assignment.restart_policy)?,
             exposed: exposed_ports("exposed", &assignment.exposed)?,
             awaited_listeners: optional("awaited_listeners", assignment.awaited_listeners)?,
+            update_retries: assignment.update_retries,
+            handling,
             listen_ports: assignment.awaits_listener.then_some(listen_ports),
             pinned_sources: assignment.pinned_sources.iter().map(Into::into).collect_set(),
             depends_on: assignment.depends_on.iter().map(|it| name("depends_on", it)).try_collect_set()?,

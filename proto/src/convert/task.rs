@@ -7,8 +7,8 @@ use roster_model::{
     id::{Slot, Version},
     listeners::{AwaitedListeners, Listeners},
     task::{
-        DataLeftBehind, Desired, Health, LocalRestarts, PastRuns, Readiness, Task, TaskCondition, TaskReport,
-        TaskState, TaskStatus,
+        DataLeftBehind, Desired, Handling, Health, Impairment, LocalRestarts, PastRuns, Readiness, Task, TaskCondition,
+        TaskReport, TaskState, TaskStatus,
     },
     time::Timestamp,
 };
@@ -160,6 +160,7 @@ impl From<TaskStatus> for wire::TaskStatus {
             local_restarts: status.local_restarts.map(|restarts| (*restarts).into()),
             listeners: status.listeners.map(|listeners| (*listeners).into()),
             condition: condition_to_wire(status.condition).into(),
+            impairment: status.impairment.map_or(wire::Impairment::Unspecified, Into::into).into(),
             paused: status.paused,
         }
     }
@@ -170,6 +171,9 @@ impl TryFrom<wire::TaskStatus> for TaskStatus {
     fn try_from(status: wire::TaskStatus) -> Result<Self, ConvertError> {
         Ok(Self {
             condition: condition_from_wire(status.condition()),
+            impairment: status.impairment().try_into().ok(),
+            handling: Handling::default(),
+            was_signaled: false,
             listeners: optional("listeners", status.listeners)?.map(Box::new),
             state: enumeration::<wire::TaskState, _>("state", status.state)?,
             since: Timestamp(status.since),
@@ -230,30 +234,45 @@ fn condition_from_wire(condition: wire::TaskCondition) -> Option<TaskCondition> 
     }
 }
 
+twin_enum!(wire::Impairment, Impairment, "impairment", {
+    MissingPorts <=> MissingPorts, Timeout <=> Timeout, Slow <=> Slow, Errors <=> Errors, Unresponsive <=> Unresponsive,
+});
+
+twin_enum!(wire::Handling, Handling, "handling", {
+    NoTraffic <=> NoTraffic, KeepTraffic <=> KeepTraffic, Replace <=> Replace,
+});
+
 impl From<Listeners> for wire::Listeners {
-    fn from(Listeners { ports, any, start_time }: Listeners) -> Self {
-        Self { ports: ports.iter().map(ToString::to_string).collect(), any, start_time: start_time.map(micros) }
+    fn from(Listeners { ports, any, start_time, image_ports }: Listeners) -> Self {
+        let [ports, image_ports] = [ports, image_ports].map(|ports| ports.iter().map(ToString::to_string).collect());
+        Self { ports, any, start_time: start_time.map(micros), image_ports }
     }
 }
 
 impl TryFrom<wire::Listeners> for Listeners {
     type Error = ConvertError;
-    fn try_from(wire::Listeners { ports, any, start_time }: wire::Listeners) -> Result<Self, ConvertError> {
-        Ok(Self { ports: exposed_ports("ports", &ports)?, any, start_time: start_time.map(Duration::from_micros) })
+    fn try_from(
+        wire::Listeners { ports, any, start_time, image_ports }: wire::Listeners,
+    ) -> Result<Self, ConvertError> {
+        let (ports, image_ports) = (exposed_ports("ports", &ports)?, exposed_ports("image_ports", &image_ports)?);
+        Ok(Self { ports, any, start_time: start_time.map(Duration::from_micros), image_ports })
     }
 }
 
 impl From<AwaitedListeners> for wire::AwaitedListeners {
-    fn from(AwaitedListeners { ports, any, timeout, is_required }: AwaitedListeners) -> Self {
-        Self { ports: ports.iter().map(ToString::to_string).collect(), any, timeout: micros(timeout), is_required }
+    fn from(awaited: AwaitedListeners) -> Self {
+        let AwaitedListeners { ports, any, timeout, is_required, image_ports, has_same_command } = awaited;
+        let [ports, image_ports] = [ports, image_ports].map(|ports| ports.iter().map(ToString::to_string).collect());
+        Self { ports, any, timeout: micros(timeout), is_required, image_ports, has_same_command }
     }
 }
 
 impl TryFrom<wire::AwaitedListeners> for AwaitedListeners {
     type Error = ConvertError;
     fn try_from(awaited: wire::AwaitedListeners) -> Result<Self, ConvertError> {
-        let wire::AwaitedListeners { ports, any, timeout, is_required } = awaited;
-        Ok(Self { ports: exposed_ports("ports", &ports)?, any, timeout: Duration::from_micros(timeout), is_required })
+        let wire::AwaitedListeners { ports, any, timeout, is_required, image_ports, has_same_command } = awaited;
+        let (ports, image_ports) = (exposed_ports("ports", &ports)?, exposed_ports("image_ports", &image_ports)?);
+        Ok(Self { ports, any, timeout: Duration::from_micros(timeout), is_required, image_ports, has_same_command })
     }
 }
 

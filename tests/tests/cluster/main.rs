@@ -6,6 +6,7 @@ mod backup_example;
 mod bad_night;
 mod check;
 mod clustered_examples;
+mod convergence;
 mod course;
 mod database_members;
 mod docker_swarm;

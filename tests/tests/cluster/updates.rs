@@ -256,7 +256,7 @@ fn a_global_replica_keeps_its_version_through_a_drain_during_a_failed_update() {
 
 #[test]
 #[ignore = "needs root"]
-fn an_update_that_crashes_until_its_migration_is_complete_is_kept() {
+fn an_update_that_crashes_until_its_migration_is_complete_is_retried() {
     let cluster = TestCluster::up(1, 1);
     let file = |schema: &str| {
         let service = |command, mount, restart| {
@@ -271,9 +271,10 @@ fn an_update_that_crashes_until_its_migration_is_complete_is_kept() {
     };
     cluster.apply(&file("."));
     cluster.ok(&["apply", "--detach", &cluster.spec(&file("next")).to_string_lossy()]);
-    wait::until("several failures", || {
-        let tasks = cluster.tasks();
-        if tasks.iter().any(|task| task["restarts"].as_u64() >= Some(4)) { Ok(()) } else { Err(tasks) }
+    wait::until("the earlier version to run again", || {
+        let services = cluster.json(&["services", "-o", "json"]);
+        let schema = cluster.rctl(&["exec", "web", "sh", "-c", "echo $SCHEMA"]);
+        if services[1]["state"] == "update-failed" && schema.stdout == ".\n" { Ok(()) } else { Err((services, schema)) }
     });
     cluster.ok(&["exec", "--detach", "migrate", "touch", "/data/next"]);
     wait::until("the new version to run", || {

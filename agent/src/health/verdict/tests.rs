@@ -120,3 +120,18 @@ fn a_restart_of_the_agent_does_not_shorten_the_allowance() {
     let allowance = StartAllowance { earlier_failures: 1, has_writable_data: true };
     assert_eq!(replaced_at(Verdict::with_health(at(0), Health::Unhealthy), allowance, 0..0), 600);
 }
+
+#[test]
+fn the_time_before_a_program_opens_a_port_extends_its_allowance_up_to_five_minutes() {
+    let replaced_at = |opens_at, earlier_failures| {
+        let (check, mut verdict) = (check(3, 0), Verdict::new(at(0)));
+        (1..10_000).find(|second| {
+            if *second < opens_at {
+                verdict.observe_no_port(at(*second));
+            }
+            verdict.observe(&check, ProbeResult { passed: false, output: String::new() }, at(*second));
+            verdict.is_final(&check, StartAllowance { earlier_failures, has_writable_data: false }, at(*second))
+        })
+    };
+    assert_eq!([replaced_at(45, 0), replaced_at(9_999, 0), replaced_at(9_999, 1)], [47, 300, 600].map(Some));
+}

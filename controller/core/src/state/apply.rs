@@ -26,6 +26,7 @@ mod order;
 mod pause;
 mod preparation;
 mod rebalance;
+mod repair;
 mod restart;
 mod rollback;
 mod rollout;
@@ -243,6 +244,12 @@ impl<'a> Edit<'a> {
                 self.put_stack(stack, *prune, base, found)?;
                 if found.is_rollback {
                     self.mark_as_rollback(stack);
+                }
+                if found.is_forced {
+                    self.mark_as_forced(stack);
+                }
+                if found.supports_convergence {
+                    self.repair(stack);
                 }
                 if record.as_ref().is_some_and(|record| record.again.is_some()) {
                     let updates = self.events.iter_mut().filter(|event| event.action == Some(Action::Update));

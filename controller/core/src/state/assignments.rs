@@ -16,6 +16,7 @@ use roster_model::{
 };
 
 use super::{ClusterState, Presence, Service, Volume};
+use crate::protocol::CONVERGENCE;
 
 impl ClusterState {
     /// Everything the node should run or still has to stop. Empty, with generation 0, for a node that never registered.
@@ -28,12 +29,15 @@ impl ClusterState {
         AssignmentSet { generation, tasks, kept, networks: self.views_of(id), ..AssignmentSet::default() }
     }
 
-    /// Adds the settings that matter only when a container starts, so that their changes raise no generation.
+    /// Adds the settings whose changes need not raise the generation. Most matter only when a container starts.
     pub fn add_start_settings(&self, node: &NodeId, set: &mut AssignmentSet) {
         for assignment in set.tasks.values_mut() {
             let Some(service) = self.services.get(&assignment.service) else { continue };
             assignment.container = service.container.as_ref().map(|container| container.name.clone());
             self.add_listener_settings(service, assignment);
+            if service.is_applied() && !service.spec.is_job() && self.controllers_support(CONVERGENCE) {
+                assignment.handling = self.tasks.get(&assignment.task).map(|task| task.status.handling);
+            }
             if service.is_applied() {
                 assignment.pinned_sources = service.spec.pinned_sources().map(Path::to_owned).collect_set();
             }
@@ -112,6 +116,8 @@ impl ClusterState {
             listen_ports: None,
             exposed: BTreeSet::new(),
             awaited_listeners: None,
+            update_retries: None,
+            handling: None,
             pinned_sources: BTreeSet::new(),
         })
     }

@@ -20,7 +20,7 @@ use roster_model::{
     incident::Incident,
     node::{Availability, NodeDescription},
     spec::{Connection, FileId, NetworkSpec, Sealed, ServiceSpec, StackSpec, VolumeSpec},
-    task::{PastRuns, TaskReport},
+    task::{Handling, PastRuns, TaskReport},
     time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
@@ -483,6 +483,12 @@ pub struct Findings {
     /// and so keep their meaning.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub supports_fallback: bool,
+    /// For an apply: it repairs replicas that are down, and records what the specs that it replaces have served.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub supports_convergence: bool,
+    /// For an apply: see `Rollout::is_forced`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_forced: bool,
     /// For an apply: it returns to an earlier revision.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_rollback: bool,
@@ -643,6 +649,19 @@ pub enum Change {
         service: ServiceId,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         failure: Option<Cause>,
+        /// It is retried when one of these services has been updated.
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        awaited_peers: BTreeSet<ServiceName>,
+    },
+    /// Ends the hold of a failed update, because these services have been updated since.
+    RetryUpdate {
+        service: ServiceId,
+        finished_peers: BTreeSet<ServiceName>,
+    },
+    /// Decides what happens to a task that has an impairment.
+    HandleTask {
+        task: TaskId,
+        handling: Handling,
     },
     /// Completes a requested rebalancing: the service is spread as evenly as possible.
     Balanced {

@@ -14,7 +14,7 @@ use super::{
     settings::{is_default_pool, is_default_renewal},
 };
 use crate::protocol::{
-    ACCESS_END, ANONYMOUS_VOLUMES, COLD_START, DATA, FALLBACK, FEATURES, IMAGE_ARCHITECTURES, JOURNALD,
+    ACCESS_END, ANONYMOUS_VOLUMES, COLD_START, CONVERGENCE, DATA, FALLBACK, FEATURES, IMAGE_ARCHITECTURES, JOURNALD,
     LARGEST_MEMORY_USER, LATE_RENEWAL, LINKS, LOCAL_PINS, MISSED_TAGS, MOVES, PAST_RUNS, PLAIN, PROBES, PROJECT_FILES,
     REPLACED_CERTIFICATES, RESOURCE_CONDITIONS, SAFE_UPDATES, SNAPSHOTS, STABLE_ADDRESSES, STACK_PROJECTS, SUBNET_POOL,
     UNLIMITED_PIDS, WRITTEN_VOLUMES, needed_for,
@@ -97,6 +97,7 @@ impl ClusterState {
                 || self.volume_copies.values().any(|copy| copy.reason != CopyReason::Move)
                 || self.volume_moves.values().any(|moved| moved.reason != CopyReason::Move);
         let needed = [
+            (self.needs_convergence(), CONVERGENCE),
             (self.services.values().any(|service| service.spec.unlimited_pids), UNLIMITED_PIDS),
             (needs_snapshots, SNAPSHOTS),
             (needs_fallback, FALLBACK),
@@ -142,6 +143,21 @@ impl ClusterState {
         let has_readiness = self.holds_cause(|cause| matches!(cause, Cause::NotReady { .. }));
         oldest.chain(features.map(needed_for)).chain(has_readiness.then_some(PROBES)).fold(*own.start(), u32::max)
             ..=*own.end()
+    }
+
+    fn needs_convergence(&self) -> bool {
+        let in_services = self.services.values().any(|service| {
+            let Rollout { is_forced, replaces_server, retries, .. } = &service.rollout;
+            *is_forced || *replaces_server || !super::is_default(retries) || !service.past_listeners.is_empty()
+        });
+        in_services
+            || self.tasks.values().any(|task| {
+                let listeners =
+                    task.status.listeners.as_deref().or(task.predecessor.as_ref().map(|last| &last.listeners));
+                task.status.impairment.is_some()
+                    || task.status.was_signaled
+                    || listeners.is_some_and(|listeners| !listeners.image_ports.is_empty())
+            })
     }
 
     /// The protocol versions in `own` that an existing member may use; a member downgraded below them is refused.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use roster_model::{
     id::{NodeId, ServiceId, Slot, TaskId},
-    task::{Desired, Task},
+    task::{Desired, Handling, Task},
 };
 
 use super::slots::{Tasks, last_failed};
@@ -22,9 +22,9 @@ pub(super) struct Index {
 }
 
 /// The fields of a task that affect its node's assignment set; `None` if it is in no set.
-pub(super) fn offer(task: &Task) -> Option<(&NodeId, &Desired, bool)> {
+pub(super) fn offer(task: &Task) -> Option<(&NodeId, &Desired, bool, Handling)> {
     let node = task.node.as_ref().filter(|_| !task.status.state.is_terminal())?;
-    Some((node, &task.desired, task.paused))
+    Some((node, &task.desired, task.paused, task.status.handling))
 }
 
 impl Index {

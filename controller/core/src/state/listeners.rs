@@ -4,22 +4,81 @@ use std::collections::BTreeSet;
 
 use roster_model::{
     assignment::Assignment,
+    cause::StopReason,
     collect::CollectBTree,
-    id::{ServiceId, Slot},
-    listeners::Predecessor,
-    spec::{FailureAction, NetworkMode, Protocol},
-    task::Task,
+    id::{ServiceId, Slot, Version},
+    listeners::{Listeners, Predecessor},
+    spec::{FailureAction, NetworkMode, Protocol, TaskSpec},
+    task::{Desired, Task},
 };
+use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Service};
-use crate::protocol::PROBES;
+use crate::{
+    message_pack,
+    protocol::{CONVERGENCE, PROBES},
+};
 
 /// How many other replicas a predecessor is compared with. A limit keeps large updates linear.
 const COMPARED_REPLICAS: usize = 2;
+const MAX_PAST_LISTENERS: usize = 10;
+
+/// Where the replicas of an earlier spec listened.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PastListeners {
+    spec_checksum: u32,
+    listeners: Listeners,
+}
 
 impl ClusterState {
-    /// The predecessor of the slot's next task: the last one that was up or, for a new slot, another replica.
-    pub(super) fn predecessor(&self, service: &ServiceId, slot: &Slot) -> Option<Predecessor> {
+    /// What the slot's next task is compared with. A spec that has worked is compared with its own last run.
+    pub(super) fn predecessor(&self, id: &ServiceId, slot: &Slot, version: Version) -> Option<Predecessor> {
+        let (service, last) = (self.services.get(id)?, self.last_up(id, slot)?);
+        if last.version == version || !self.controllers_support(CONVERGENCE) {
+            return Some(last);
+        }
+        // Without declared ports, only the first new replica has to find out that the spec no longer listens.
+        if last.listeners.ports.is_empty()
+            && let Some(first) = self.slots_of(id).next().and_then(|first| self.last_listeners(id, first))
+            && first.version == version
+            && !first.listeners.any
+        {
+            return Some(Predecessor { version: last.version, ..first });
+        }
+        let checksum = checksum(service.specs.get(&version)?);
+        match service.past_listeners.iter().find(|past| Some(past.spec_checksum) == checksum) {
+            Some(past) => {
+                Some(Predecessor::new(last.version, past.listeners.clone(), service.published.get(&version)?))
+            }
+            None => Some(last),
+        }
+    }
+
+    /// Adds the service's latest spec to its `past_listeners`, if that has been up.
+    pub(super) fn record_listeners(&self, service: &mut Service) {
+        let mut runs = self.slots_of(&service.id).filter_map(|slot| self.last_up(&service.id, slot));
+        if let Some(run) = runs.find(|run| run.version == service.spec_version)
+            && let Some(spec_checksum) = checksum(service.task_spec())
+        {
+            let all = &mut service.past_listeners;
+            all.retain(|past| past.spec_checksum != spec_checksum);
+            all.push(PastListeners { spec_checksum, listeners: run.listeners });
+            all.drain(..all.len().saturating_sub(MAX_PAST_LISTENERS));
+        }
+    }
+
+    /// Whether a replica serves a published port that this spec publishes too.
+    pub(super) fn serves_port_of(&self, service: &ServiceId, spec: &TaskSpec) -> bool {
+        self.tasks_of(service).filter(|task| task.is_up()).filter_map(|task| self.as_predecessor(task)).any(|run| {
+            spec.ports.iter().any(|port| {
+                run.published.iter().any(|served| Some(served.port) == port.published)
+                    || run.listeners.ports.iter().any(|served| served.port == port.target)
+            })
+        })
+    }
+
+    /// The slot's last task that was up or, for a new slot, another replica.
+    fn last_up(&self, service: &ServiceId, slot: &Slot) -> Option<Predecessor> {
         let others: Vec<&Slot> =
             self.slots_of(service).filter(|other| *other != slot).take(COMPARED_REPLICAS).collect();
         let mut predecessor = [slot].iter().chain(&others).find_map(|slot| self.last_listeners(service, slot))?;
@@ -29,6 +88,7 @@ impl ClusterState {
             if let Some(other) = tasks.find_map(|task| self.as_predecessor(task)) {
                 predecessor.listeners.ports.retain(|port| other.listeners.ports.contains(port));
                 predecessor.published.retain(|port| other.published.contains(port));
+                predecessor.listeners.image_ports.retain(|port| other.listeners.image_ports.contains(port));
                 predecessor.listeners.any &= other.listeners.any;
             }
         }
@@ -37,8 +97,16 @@ impl ClusterState {
 
     /// A task that was never up passes on its own predecessor.
     fn last_listeners(&self, service: &ServiceId, slot: &Slot) -> Option<Predecessor> {
-        let mut tasks = self.tasks_in(service, slot).rev();
-        tasks.find_map(|task| self.as_predecessor(task).or_else(|| task.predecessor.as_deref().cloned()))
+        for task in self.tasks_in(service, slot).rev() {
+            let run = self.as_predecessor(task).or_else(|| task.predecessor.as_deref().cloned());
+            if task.desired == Desired::Stop(StopReason::Requested) && self.controllers_support(CONVERGENCE) {
+                // After a stop, there is nothing to protect. Knowing that a program never listens still saves a wait.
+                return run.filter(|run| !run.listeners.any);
+            } else if run.is_some() {
+                return run;
+            }
+        }
+        None
     }
 
     fn as_predecessor(&self, task: &Task) -> Option<Predecessor> {
@@ -47,30 +115,42 @@ impl ClusterState {
     }
 
     pub(super) fn add_listener_settings(&self, service: &Service, assignment: &mut Assignment) {
-        let is_server = service.is_applied() && !service.spec.is_job() && !self.runs_to_completion(&service.id);
+        let Some(task) = self.tasks.get(&assignment.task).filter(|_| self.may_be_server(service)) else { return };
+        let is_update = service.is_update_by(task);
+        assignment.update_retries = is_update.then_some(service.rollout.retries.by_users);
         // Another runtime may have its own network stack, whose sockets the agent cannot see.
         let has_own_sockets = assignment.spec.network == NetworkMode::Bridge && assignment.spec.runtime.is_none();
-        if !is_server || !has_own_sockets || !self.controllers_support(PROBES) {
+        if !has_own_sockets || !self.controllers_support(PROBES) {
             return;
         }
         assignment.listen_ports = Some(first_start_ports(service, assignment));
         assignment.exposed.clone_from(&service.spec.expose);
-        if let Some(task) = self.tasks.get(&assignment.task)
-            && let Some(predecessor) = &task.predecessor
-        {
-            let is_update = service.is_update_by(task);
-            assignment.awaited_listeners =
-                Some(predecessor.awaited_by(&assignment.ports, &assignment.exposed, is_update));
+        let Some(predecessor) = &task.predecessor else { return };
+        let earlier = service.specs.get(&predecessor.version);
+        if service.rollout.is_forced && earlier != self.task_spec(task) {
+            return;
         }
+        let mut awaited = predecessor.awaited_by(&assignment.ports, &assignment.exposed, is_update);
+        awaited.has_same_command =
+            earlier.zip(self.task_spec(task)).is_some_and(|(old, new)| old.has_same_command(new));
+        let has_dropped_ports =
+            !predecessor.listeners.ports.is_empty() && assignment.ports.is_empty() && assignment.exposed.is_empty();
+        // With another command and without its ports, a server has become a worker.
+        awaited.any &= awaited.has_same_command || !has_dropped_ports;
+        assignment.awaited_listeners = Some(awaited);
     }
 }
 
 impl Service {
     /// Whether the task has yet to come up in place of one with another spec, and fails the update if it does not.
     pub fn is_update_by(&self, task: &Task) -> bool {
-        let Some(predecessor) = &task.predecessor else { return false };
+        let follows_other_spec = match &task.predecessor {
+            Some(predecessor) => self.specs.get(&predecessor.version).is_none_or(|spec| **spec != self.spec.task),
+            // The sockets of some containers are not observed.
+            None => task.past.can_fall_back && task.status.listeners.is_none() && !task.status.has_come_up(),
+        };
         task.spec_version == self.spec_version
-            && self.specs.get(&predecessor.version).is_none_or(|spec| **spec != self.spec.task)
+            && follows_other_spec
             && !self.rollout.goes_back()
             && !self.rollout.is_rollback
             && self.spec.update.failure_action != FailureAction::Continue
@@ -78,8 +158,15 @@ impl Service {
 
     /// Whether its tasks would wait for other listeners than those of `other`.
     pub(super) fn awaits_other_listeners(&self, other: &Self) -> bool {
-        self.spec.expose != other.spec.expose || self.spec.update.failure_action != other.spec.update.failure_action
+        self.spec.expose != other.spec.expose
+            || self.spec.update.failure_action != other.spec.update.failure_action
+            || self.rollout.is_forced != other.rollout.is_forced
     }
+}
+
+fn checksum(spec: &TaskSpec) -> Option<u32> {
+    let mut bytes = Vec::new();
+    message_pack::write(&mut bytes, spec).ok().map(|()| crc32fast::hash(&bytes))
 }
 
 fn first_start_ports(service: &Service, assignment: &Assignment) -> BTreeSet<u16> {

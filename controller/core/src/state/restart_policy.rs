@@ -12,7 +12,7 @@ use roster_model::{
 };
 
 use super::{ClusterState, Service};
-use crate::protocol::LOCAL_RESTARTS;
+use crate::protocol::{CONVERGENCE, LOCAL_RESTARTS};
 
 impl Service {
     /// The services that must complete before this one starts.
@@ -36,6 +36,29 @@ impl ClusterState {
             RestartCondition::Always if self.runs_to_completion(&service.id) => RestartCondition::OnFailure,
             condition => condition,
         }
+    }
+
+    /// Whether the file does not declare the service to run to completion.
+    pub(super) fn may_be_server(&self, service: &Service) -> bool {
+        service.is_applied() && !service.spec.is_job() && !self.runs_to_completion(&service.id)
+    }
+
+    /// Whether one of the service's tasks has done its work and exited.
+    pub(super) fn has_completed(&self, id: &ServiceId) -> bool {
+        self.tasks_of(id).any(|task| task.status.state == TaskState::Complete && !task.status.was_signaled)
+    }
+
+    /// Whether exit code 0 is a failure, because the task took a server's place and has not served, as if it daemonizes.
+    pub(super) fn has_exited_early(&self, task: &Task) -> bool {
+        let (Some(service), status) = (self.services.get(&task.service), &task.status) else { return false };
+        let run_time = status.finished.zip(status.started).map(|(end, start)| end.since(start));
+        let has_served = task.predecessor.is_none() && run_time >= Some(service.spec.update.monitor);
+        service.rollout.replaces_server
+            && !service.rollout.is_forced
+            && task.spec_version == service.spec_version
+            && task.desired == Desired::Run
+            && !(has_served || task.past.was_stable)
+            && self.may_be_server(service)
     }
 
     /// Whether the task follows two runs that look like those of a program that is meant to run once.
@@ -76,6 +99,7 @@ impl ClusterState {
             changed.flat_map(|service| service.awaited_completions().chain([service.id.clone()])).collect_set();
         let mut assignments = set.tasks.values().filter(|it| affected.contains(&it.service));
         before.allows_local_restarts() != self.allows_local_restarts()
+            || before.controllers_support(CONVERGENCE) != self.controllers_support(CONVERGENCE)
             || assignments.any(|it| it.restart_policy != self.local_restart_policy(&it.service))
     }
 

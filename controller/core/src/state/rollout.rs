@@ -1,10 +1,10 @@
 //! The stored state of a service's last update: its rollback target, and whether it is on hold.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
     cause::Cause,
-    id::Version,
+    id::{ServiceName, Version},
     report::{Paused, RolledBack, RolloutHold, Undone},
     spec::ServiceSpec,
     time::Timestamp,
@@ -50,6 +50,31 @@ pub struct Rollout {
     /// The user undid the last update.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undone: Option<Undone>,
+    /// The user has accepted that the update does not listen where the earlier spec did.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_forced: bool,
+    /// The earlier spec served a port that is still published, although its restart policy is also that of a one-shot.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub replaces_server: bool,
+    #[serde(skip_serializing_if = "super::is_default")]
+    pub retries: Retries,
+}
+
+/// The further attempts of a failed update.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retries {
+    /// Each of these doubles the start allowance.
+    pub by_users: u32,
+    /// The services that were still being updated when it failed, and may have been the cause.
+    pub awaited_peers: BTreeSet<ServiceName>,
+    /// The services after whose update it has been retried. Each causes only one retry.
+    pub finished_peers: BTreeSet<ServiceName>,
+}
+
+impl Retries {
+    pub(super) fn after_user_retry(&self) -> Self {
+        Self { by_users: self.by_users.saturating_add(1), ..Self::default() }
+    }
 }
 
 /// A service's rollback target.

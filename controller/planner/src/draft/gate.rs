@@ -11,12 +11,10 @@ use roster_model::{
 
 use super::Draft;
 use crate::{
-    policy::{
-        budget::{Budget, Disruption},
-        wait::Wait,
-    },
+    policy::budget::{Budget, Disruption},
     replica::former_writers::passes_volume_on,
     scheduler::{Hosts, Requirements},
+    wait::Wait,
 };
 
 /// Issues the permits for one service in one pass.

@@ -25,9 +25,9 @@ use roster_model::{
 use super::{Draft, placement::StartTime};
 use crate::{
     locality::placement,
-    policy::wait::Wait,
     replica::desired_slots::DesiredSlots,
     scheduler::{Hosts, Requirements, colocation},
+    wait::Wait,
 };
 
 /// After failures on this many nodes, the spec is to blame, and no further node is tried.
@@ -74,7 +74,7 @@ impl Draft {
     }
 
     /// Reserves room on `hosts` for the task's successor, and has its node prepared. `may_stay`: the task's own node will do.
-    pub(super) fn prepare(
+    pub(crate) fn prepare(
         &mut self,
         hosts: &mut Hosts,
         service: &Service,
@@ -90,7 +90,8 @@ impl Draft {
     /// ports do not count, because the removal may free them.
     pub(crate) fn prepare_successor(&mut self, successor: &Service, task: &Arc<Task>) -> Result<(), Wait> {
         let (state, version, slot) = (&self.state, successor.spec_version, Slot::Replica(1));
-        let has_started = state.tasks_of(&successor.id).any(|task| task.status.started.is_some());
+        let has_started =
+            state.tasks_of(&successor.id).any(|task| task.spec_version == version && task.status.started.is_some());
         let Some(requirements) = Requirements::of(state, successor, &slot, version) else { return Ok(()) };
         if has_started || DesiredSlots::of(state, successor, &self.clock).count() == 0 {
             return Ok(());

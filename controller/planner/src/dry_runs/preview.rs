@@ -34,9 +34,9 @@ use crate::{
     cache::PlanCache,
     draft::Draft,
     locality::placement,
-    policy::{depends_on, update::Update, wait::Wait},
-    replica::desired_slots::DesiredSlots,
+    replica::{depends_on, desired_slots::DesiredSlots, verdict::judge},
     steps::rollout,
+    wait::Wait,
 };
 
 /// Planning rounds in which the copy must converge: enough to stop, replace and start a batch, plus the extra rounds
@@ -138,6 +138,14 @@ impl Comparison<'_> {
             let [before, after] = [old, new].map(|it| Some(if it.stopped { "stopped" } else { "running" }.to_owned()));
             fields.push(FieldChange { path: "state".to_owned(), before, after });
         }
+        if self
+            .before
+            .tasks_of(id)
+            .any(|task| task.paused && self.asked.tasks.get(&task.id).is_some_and(|task| !task.paused))
+        {
+            let [before, after] = ["paused", "running"].map(|state| Some(state.to_owned()));
+            fields.push(FieldChange { path: "state".to_owned(), before, after });
+        }
         let settled = asked.and_then(|_| self.after.services.get(id));
         let pins = settled.map(|service| data::pins([self.before, self.asked, self.after], service));
         let (volumes, directories) = pins.unwrap_or_default();
@@ -171,6 +179,9 @@ impl Comparison<'_> {
             warnings.push(format!(
                 "no node meets the new `placement.constraints`, so {effect}: correct them, or label a node"
             ));
+        }
+        if volumes.iter().any(|pin| pin.is_new) {
+            warnings.extend(self.completed_dependents(id));
         }
         warnings.extend(memory::warning(self.after, &slots));
         let has_new_limits = before.zip(asked).is_some_and(|(old, new)| old.spec.log_limits != new.spec.log_limits);
@@ -239,14 +250,36 @@ impl Comparison<'_> {
     fn lack_of_room(&self, id: &ServiceId) -> Option<Cause> {
         let (service, clock) = (self.after.services.get(id)?, self.now.into());
         let wanted = DesiredSlots::of(self.after, service, &clock);
-        let (mut draft, update) = (
-            Draft::new(self.after, &clock, 0, PlanCache::default()),
-            Update::new(self.after, service, &wanted, &clock),
-        );
+        let (mut draft, update) =
+            (Draft::new(self.after, &clock, 0, PlanCache::default()), judge(self.after, service, &wanted, &clock));
         match rollout::decide(&mut draft, service, &wanted, &update).wait? {
             Wait::Room(cause) => Some(cause),
             _ => None,
         }
+    }
+
+    fn is_repaired(&self, task: &Task) -> bool {
+        let asked = self.asked.tasks.get(&task.id).filter(|_| self.stack.is_some());
+        asked.is_some_and(|asked| asked.desired != task.desired || asked.not_before != task.not_before)
+    }
+
+    /// Warns of the one-shots that have prepared the service's earlier volume, and do not run again for a new one.
+    fn completed_dependents(&self, id: &ServiceId) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for other in self
+            .asked
+            .stack_services(id)
+            .filter(|other| other.spec.depends_on.contains_key(&id.name) && other.runs.is_none())
+        {
+            let mut tasks = self.asked.tasks_of(&other.id).filter(|task| task.spec_version == other.spec_version);
+            if !self.asked.has_live_task(&other.id) && tasks.any(|task| task.status.state == TaskState::Complete) {
+                warnings.push(format!(
+                    "it gets a new volume, but {} has completed and does not run again: `rctl restart {}` runs it",
+                    other.id.name, other.id
+                ));
+            }
+        }
+        warnings
     }
 
     fn lives(&self, id: &ServiceId, slot: &Slot) -> bool {
@@ -272,6 +305,10 @@ impl Comparison<'_> {
             Some(_) if self.before.services.get(id).is_some_and(|it| it.stopped) && !self.lives(id, &slot) => {
                 SlotAction::Start
             }
+            Some(task) if current(&task) && self.is_repaired(task) => match task.status.state {
+                TaskState::Running => SlotAction::Replace,
+                _ => SlotAction::Start,
+            },
             Some(task) if current(&task) && task.desired == Desired::Run && !moves(task) => SlotAction::Keep,
             Some(_) => SlotAction::Replace,
         };

@@ -22,7 +22,7 @@ use std::{
 use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{id::Slot, task::Task};
 
-use super::{quorum::Quorum, update::Update, wait::Wait};
+use super::quorum::Quorum;
 use crate::{
     clock::Clock,
     replica::{
@@ -30,8 +30,10 @@ use crate::{
             self, Abandoned, Completed, Failing, Lost, Monitored, Recovering, Stable, Starting, Stopping, Unplaced,
         },
         desired_slots::DesiredSlots,
-        record::Replica,
+        update::Update,
+        verdict::judge,
     },
+    wait::Wait,
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +75,7 @@ impl Budget {
             Self { parallelism: parallelism(service), quorum: Quorum::new(state, service, clock), ..Self::default() };
         let replicas = match disruption {
             Disruption::Update(update) => &update.replicas,
-            Disruption::Move => &Replica::all(state, service, &DesiredSlots::of(state, service, clock).slots(), clock),
+            Disruption::Move => &judge(state, service, &DesiredSlots::of(state, service, clock), clock).replicas,
         };
         for replica in replicas {
             let (slot, mut condition) = (replica.slot(), replica.condition());

@@ -15,15 +15,17 @@ use std::sync::Arc;
 use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{cause::Cause, task::Task};
 
-use super::{depends_on, wait::Wait};
 use crate::{
     Clock,
     locality::{members, volumes},
     replica::{
         condition::ReplicaCondition,
         desired_slots::DesiredSlots,
+        peers,
         record::{Replica, TaskRecord},
+        verdict::judge,
     },
+    wait::Wait,
 };
 
 #[derive(Debug, Default)]
@@ -45,19 +47,20 @@ impl Quorum {
             return quorum;
         }
         for member in peers.into_iter().filter(|peer| !peer.stopped).chain([service]) {
-            for slot in DesiredSlots::of(state, member, clock).slots() {
+            for Replica { serving, .. } in judge(state, member, &DesiredSlots::of(state, member, clock), clock).replicas
+            {
+                let slot = &serving.task.slot;
                 // A member that has never had a node has not joined, and may be waiting for this update.
-                let Some(node) = state.tasks_in(&member.id, &slot).rev().find_map(|task| task.node.as_ref()) else {
+                let Some(node) = state.tasks_in(&member.id, slot).rev().find_map(|task| task.node.as_ref()) else {
                     continue;
                 };
-                let Some(Replica { serving, .. }) = Replica::new(state, member, &slot, clock) else { continue };
                 let (task, condition) = (&serving.task, serving.condition);
                 if condition == ReplicaCondition::Completed {
                     continue;
                 }
                 quorum.members += 1;
                 quorum.up += usize::from(condition.is_up());
-                if condition == ReplicaCondition::Lost && volumes::keeps(state, member, &slot, node).is_some() {
+                if condition == ReplicaCondition::Lost && volumes::keeps(state, member, slot, node).is_some() {
                     quorum.lost = Some(Arc::clone(task));
                 } else if member.id != service.id && !waits_for(state, member, task, service) {
                     quorum.add_peer(member, &serving);
@@ -108,5 +111,5 @@ impl Quorum {
 /// Whether the peer's task may be unable to start before the service is updated. Waiting for it would be a deadlock.
 fn waits_for(state: &ClusterState, peer: &Service, task: &Task, service: &Service) -> bool {
     matches!(task.status.cause, Some(Cause::Dependencies { .. }))
-        && depends_on::transitive(state, peer).contains(&service.id.name)
+        && peers::dependencies(state, peer).contains(&service.id.name)
 }

@@ -15,16 +15,13 @@ use roster_model::{
     task::{Task, TaskState},
 };
 
-use super::{
-    budget::{Budget, Disruption},
-    depends_on,
-    wait::Wait,
-};
+use super::budget::{Budget, Disruption};
 use crate::{
     clock::Clock,
     locality::members,
-    replica::restart,
+    replica::{depends_on, restart},
     scheduler::{Hosts, Requirements},
+    wait::Wait,
 };
 
 /// How many nodes a refusal names.

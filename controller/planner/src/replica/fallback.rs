@@ -14,7 +14,7 @@ use super::{
 
 /// Whether the earlier version may follow this task. The slot's next task stores the result, because the tasks that it
 /// depends on are soon removed.
-pub(crate) fn is_safe_after(state: &ClusterState, service: &Service, last: &TaskRecord) -> bool {
+pub(super) fn is_safe_after(state: &ClusterState, service: &Service, last: &TaskRecord) -> bool {
     let (Some(earlier), Some(spec)) = (&service.rollout.earlier, state.task_spec(&last.task)) else { return false };
     let task = &last.task;
     if matches!(task.desired, Desired::Stop(StopReason::Requested | StopReason::ScaledDown | StopReason::Removed)) {
@@ -40,6 +40,5 @@ fn may_have_migrated(service: &Service, earlier: &TaskSpec, spec: &TaskSpec, tas
 /// Whether the spec runs another program than the earlier one, on data that both can write.
 pub(crate) fn can_migrate(service: &Service, earlier: &TaskSpec, spec: &TaskSpec) -> bool {
     let has_data = service.has_image_volumes || earlier.has_writable_data() && spec.has_writable_data();
-    has_data
-        && (spec.image != earlier.image || spec.command != earlier.command || spec.entrypoint != earlier.entrypoint)
+    has_data && !spec.has_same_program(earlier)
 }

@@ -14,26 +14,23 @@ use crate::clock::Clock;
 /// Two crashes in a row are a crash loop if the tasks were up for less than this.
 const SHORT_RUN: Duration = Duration::from_secs(180);
 
-/// The least time that an update's task gets to be ready, unless its probe has a `start_period`.
-const READINESS_TIMEOUT: Duration = Duration::from_secs(120);
-
 /// After this many consecutive failures on one node, a replica tries another.
 const FAILURES_PER_NODE: usize = 3;
 
 /// A replica's consecutive failures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Failures {
+pub(super) enum Failures {
     None,
     One,
     Several,
 }
 
 impl Failures {
-    pub(crate) fn before(task: &Task) -> Self {
+    pub(super) fn before(task: &Task) -> Self {
         Self::from_count(task.attempt)
     }
 
-    pub(crate) fn from_count(count: u32) -> Self {
+    pub(super) fn from_count(count: u32) -> Self {
         match count {
             0 => Self::None,
             count if count < BROKEN_AFTER => Self::One,
@@ -44,7 +41,7 @@ impl Failures {
 
 /// Who ended a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Exit {
+pub(super) enum Exit {
     /// Roster or a user.
     Stopped,
     /// Its host rebooted or lost its lease, or the container whose namespaces it shared ended. That says nothing about
@@ -55,7 +52,7 @@ pub(crate) enum Exit {
 }
 
 /// `None` while the task is live.
-pub(crate) fn exit(task: &Task) -> Option<Exit> {
+pub(super) fn exit(task: &Task) -> Option<Exit> {
     task.status.state.is_terminal().then_some(match task.status.cause {
         _ if task.desired != Desired::Run => Exit::Stopped,
         Some(Cause::LeaseLost | Cause::ShimLost { host_restarted: true } | Cause::Stopped { .. }) => Exit::Interrupted,
@@ -111,17 +108,6 @@ pub(crate) fn nodes_to_avoid(tasks: &[Arc<Task>], version: Version) -> Vec<&Node
     nodes
 }
 
-/// For an update's task that waits for its readiness probe: the time until it has failed.
-pub(crate) fn time_left_to_be_ready(service: &Service, task: &Task, clock: &Clock) -> Option<Duration> {
-    let (spec, status) = (&service.spec.task, &task.status);
-    let (probe, predecessor) = (spec.readiness.as_ref()?, task.predecessor.as_ref()?);
-    // A healthcheck has its own time limit, and `post_start` has none.
-    let is_waiting =
-        status.state == TaskState::Running && status.health != Health::Starting && spec.post_start.is_empty();
-    let timeout = predecessor.timeout().max(probe.start_period.unwrap_or(READINESS_TIMEOUT));
-    (is_waiting && service.is_update_by(task)).then(|| timeout.saturating_sub(clock.since_transition(task)))
-}
-
 /// The last failed task among a slot's newest ones that have the latest spec. That spec may also have run before another.
 pub(super) fn last_failure<'a>(
     state: &ClusterState,
@@ -130,10 +116,12 @@ pub(super) fn last_failure<'a>(
     clock: &Clock,
 ) -> Option<&'a Arc<Task>> {
     let mut latest = tasks.iter().rev().take_while(|task| task.spec_version == service.spec_version);
-    // A task that has never been healthy runs on for a while after it has turned unhealthy.
-    latest.find(|task| {
-        has_crashed(state, service, task, clock)
-            || time_left_to_be_ready(service, task, clock) == Some(Duration::ZERO)
-            || task.status.state == TaskState::Running && task.status.health == Health::Unhealthy
-    })
+    latest.find(|task| has_crashed(state, service, task, clock) || is_failed_by_agent(task))
+}
+
+/// Whether the task still runs, but its agent has found it unhealthy for good or its start allowance has ended.
+fn is_failed_by_agent(task: &Task) -> bool {
+    task.status.state == TaskState::Running
+        && task.status.health == Health::Unhealthy
+        && matches!(task.status.cause, None | Some(Cause::NotReady { .. } | Cause::Unhealthy { failures: 1.., .. }))
 }

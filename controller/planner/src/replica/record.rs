@@ -7,6 +7,7 @@ use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
     cause::Cause,
     id::Slot,
+    service_state::Problem,
     task::{Desired, Health, PastRuns, Task, TaskCondition, TaskState},
 };
 
@@ -35,17 +36,17 @@ pub(crate) struct TaskRecord {
     pub(crate) task: Arc<Task>,
     pub(crate) condition: ReplicaCondition,
     /// The replica's consecutive failures before this task.
-    pub(crate) failures: Failures,
+    pub(super) failures: Failures,
     /// The time since it came up or, if it has not, since it entered its state.
     pub(crate) age: Duration,
     /// Its spec version has been up in its slot for the monitor period, now or earlier.
     pub(crate) has_lasted: bool,
     /// It is the last of several failures in a row, or follows them and has not recovered.
-    pub(crate) is_broken: bool,
+    pub(super) is_broken: bool,
 }
 
 impl Replica {
-    pub(crate) fn new(state: &ClusterState, service: &Service, slot: &Slot, clock: &Clock) -> Option<Self> {
+    pub(super) fn new(state: &ClusterState, service: &Service, slot: &Slot, clock: &Clock) -> Option<Self> {
         let tasks = state.slot(&service.id, slot);
         let newest = TaskRecord::new(state, service, tasks.last()?, clock);
         let current = match tasks.iter().rfind(|task| !task.status.state.is_terminal()) {
@@ -65,7 +66,7 @@ impl Replica {
     }
 
     /// The replicas in these slots.
-    pub(crate) fn all(state: &ClusterState, service: &Service, slots: &[Slot], clock: &Clock) -> Vec<Self> {
+    pub(super) fn all(state: &ClusterState, service: &Service, slots: &[Slot], clock: &Clock) -> Vec<Self> {
         slots.iter().filter_map(|slot| Self::new(state, service, slot, clock)).collect()
     }
 
@@ -88,7 +89,7 @@ impl Replica {
 }
 
 impl TaskRecord {
-    pub(crate) fn new(state: &ClusterState, service: &Service, task: &Arc<Task>, clock: &Clock) -> Self {
+    pub(super) fn new(state: &ClusterState, service: &Service, task: &Arc<Task>, clock: &Clock) -> Self {
         let (failures, age) = (Failures::before(task), clock.since_transition(task));
         let recovery_time = history::recovery_time(state, service, task, clock);
         let uptime = if task.status.has_come_up() { Some(age) } else { clock.up_for(task) };
@@ -113,18 +114,18 @@ impl TaskRecord {
     }
 
     /// Whether its spec version works in its slot, or once did.
-    pub(crate) fn has_worked(&self) -> bool {
+    pub(super) fn has_worked(&self) -> bool {
         self.has_lasted || matches!(self.condition, ReplicaCondition::Stable | ReplicaCondition::Completed)
     }
 
     /// Whether it has exited by itself, or follows a task that has.
-    pub(crate) fn has_failed(&self) -> bool {
+    pub(super) fn has_failed(&self) -> bool {
         self.failures != Failures::None || history::exit(&self.task) == Some(Exit::ByItself)
     }
 
     /// Whether it is up or was stopped while it was, without an earlier failure. That is all that is known of a task if the
     /// next apply follows within the monitor period.
-    pub(crate) fn has_started_well(&self) -> bool {
+    pub(super) fn has_started_well(&self) -> bool {
         let status = &self.task.status;
         let was_stopped_while_up = status.state == TaskState::Shutdown
             && status.started.is_some()
@@ -134,7 +135,7 @@ impl TaskRecord {
     }
 
     /// The summary for the task that follows this one with the same spec version.
-    pub(crate) fn past_runs(&self, clock: &Clock) -> PastRuns {
+    pub(super) fn past_runs(&self, clock: &Clock) -> PastRuns {
         let task = &self.task;
         let is_restart = matches!(history::exit(task), Some(Exit::Interrupted | Exit::ByItself));
         let was_stable = self.has_lasted || task.status.is_confirmed() && self.failures == Failures::None;
@@ -147,8 +148,27 @@ impl TaskRecord {
         }
     }
 
-    pub(crate) fn has_lost_readiness(&self) -> bool {
-        self.task.status.was_ready
+    pub(crate) fn problem(&self, state: &ClusterState) -> Option<Problem> {
+        let (task, condition) = (&self.task, self.condition);
+        let predecessor = || state.tasks.get(task.replaces.as_ref()?);
+        match (condition, &task.status.cause) {
+            _ if task.desired != Desired::Run => None,
+            (_, Some(Cause::NoNode { .. } | Cause::NetworkFull { .. } | Cause::AddressTaken { .. }))
+                if task.node.is_none() =>
+            {
+                Some(Problem::Unschedulable)
+            }
+            (ReplicaCondition::Lost | ReplicaCondition::Abandoned, _) | (_, Some(Cause::VolumeMissing { .. })) => {
+                Some(Problem::Degraded)
+            }
+            _ if condition.is_crash_looping() => Some(Problem::CrashLooping),
+            (ReplicaCondition::Failing { .. }, _) => Some(Problem::Degraded),
+            (ReplicaCondition::Starting | ReplicaCondition::Unplaced, _) => {
+                let was_lost = predecessor().is_some_and(|last| last.status.state == TaskState::Orphaned);
+                (was_lost || self.failures != Failures::None).then_some(Problem::Degraded)
+            }
+            _ => (task.paused && task.container.is_none()).then_some(Problem::Degraded),
+        }
     }
 
     /// How much longer a task that is up must run to complete the monitor period.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use roster_controller_core::state::ClusterState;
 use roster_model::{
+    assignment::PublishedPort,
     id::Slot,
     node::{Availability, NodeState},
     spec::TaskSpec,
@@ -19,6 +20,10 @@ pub(crate) fn is_alone(spec: &TaskSpec) -> bool {
 /// Whether a task on another node could write to the same files.
 pub(crate) fn writes_shared_data(spec: &TaskSpec) -> bool {
     spec.writable_volumes().next().is_some() || spec.writable_sources().next().is_some()
+}
+
+pub(crate) fn have_common_port(some: &[PublishedPort], others: &[PublishedPort]) -> bool {
+    some.iter().any(|port| others.iter().any(|other| other.host_port() == port.host_port()))
 }
 
 /// Whether the newest of a slot's tasks has exited for a replacement that does not exist yet.

@@ -94,12 +94,9 @@ pub(crate) fn was_interrupted(service: &Service, task: &Task) -> bool {
     let is_lost = task.status.state == TaskState::Orphaned && task.desired == Desired::Stop(StopReason::Moved);
     let is_severed = task.status.cause == Some(Cause::Stopped { reason: StopReason::Severed });
     let interrupted = is_severed && task.status.started.is_some() || task.status.cause == Some(Cause::LeaseLost);
-    service.spec.restart.condition == RestartCondition::Never && (is_lost || interrupted)
-}
-
-/// Whether the replica has failed so often in a row that the default backoff has made it try for a minute.
-pub(crate) fn has_failed_for_long(task: &Task) -> bool {
-    task.attempt >= 7
+    service.spec.restart.condition == RestartCondition::Never
+        && (is_lost || interrupted)
+        && task.desired != Desired::Stop(StopReason::Restarted)
 }
 
 /// The failure count of the task with this version that replaces one whose node was lost.
@@ -121,7 +118,7 @@ pub(crate) fn finished(state: &ClusterState, service: &Service, ended: TaskState
 }
 
 /// Whether the task worked for long enough to reset its slot's failure count.
-fn ran_well(service: &Service, task: &Task, clock: &Clock) -> bool {
+pub(super) fn ran_well(service: &Service, task: &Task, clock: &Clock) -> bool {
     let undetected = match &task.status.cause {
         // A later leader, which has not seen the task run, must come to the same result.
         Some(Cause::GaveUp { .. }) => return false,
@@ -135,12 +132,13 @@ fn ran_well(service: &Service, task: &Task, clock: &Clock) -> bool {
     clock.up_for(task).is_some_and(|time| time.saturating_sub(undetected) >= service.spec.restart.window())
 }
 
-/// The task's own termination cause, without any `GaveUp` wrapper.
+/// The task's own cause of failure, without any `GaveUp` wrapper.
 pub(crate) fn original(task: &Task) -> Cause {
     match &task.status.cause {
         Some(Cause::GaveUp { last, .. }) => Cause::clone(last),
         Some(cause) => cause.clone(),
-        None => Cause::Exited { code: 0 },
+        None if task.status.state.is_terminal() => Cause::Exited { code: 0 },
+        None => Cause::NotReady { reason: "it did not come up in time".to_owned() },
     }
 }
 

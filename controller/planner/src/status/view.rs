@@ -1,6 +1,6 @@
 //! Services as shown to the user: the spec and task counts, computed from the state on each call.
 
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
@@ -16,14 +16,16 @@ use crate::{
     cache::PlanCache,
     clock::Clock,
     draft::Draft,
-    policy::update::{Update, UpdatePhase},
     replica::{
         desired_slots::{DesiredSlots, current_slots},
-        fallback, restart,
+        restart,
+        update::{Update, Verdict},
+        verdict::judge,
     },
     steps::{
         cron, drain, removal,
         rollout::{self, Decision},
+        succession,
     },
 };
 
@@ -45,12 +47,16 @@ impl ServiceViews {
         if view.stopped && !service.removing {
             return Some(view);
         }
-        let update = Update::new(&draft.state, service, &wanted, &draft.clock);
+        let update = judge(&draft.state, service, &wanted, &draft.clock);
         let mut decision = rollout::decide(draft, service, &wanted, &update);
         if service.removing {
             decision.wait = removal::check(draft, service).err();
         }
-        view.waits = waits(&draft.state, service, &wanted, &update, &decision);
+        if let Err(wait) = succession::decide(draft, service) {
+            decision.outdated = wanted.count().saturating_sub(view.up) as usize;
+            decision.wait = Some(wait);
+        }
+        view.waits = waits(service, &wanted, &update, &decision);
         if !service.awaits_run() {
             let Decision { wait, blocked, .. } = decision;
             view.assessment = assess(&draft.state, service, &wanted, &update, wait.as_ref());
@@ -71,13 +77,7 @@ impl fmt::Debug for ServiceViews {
     }
 }
 
-fn waits(
-    state: &ClusterState,
-    service: &Service,
-    wanted: &DesiredSlots,
-    update: &Update,
-    decision: &Decision,
-) -> Option<String> {
+fn waits(service: &Service, wanted: &DesiredSlots, update: &Update, decision: &Decision) -> Option<String> {
     let id = &service.id;
     if service.removing {
         return Some(format!("waits for {}", decision.wait.as_ref()?));
@@ -85,10 +85,7 @@ fn waits(
     if let Some(Err(error)) = service.spec.schedule.as_ref().map(|schedule| schedule.times()) {
         return Some(format!("invalid schedule: {error}"));
     }
-    if service.rollout.on_trial
-        && update.phase == UpdatePhase::Failed
-        && let Some((volume, writer)) = state.second_writer_after_rollback(id, &BTreeSet::new())
-    {
+    if let Verdict::SecondWriter { volume, writer } = &update.verdict {
         return Some(format!(
             "not rolled back, because {writer} now writes to volume {volume}; use `rctl rollback --prune {}`",
             id.stack
@@ -100,9 +97,14 @@ fn waits(
         Some(RolloutHold::Canary { .. }) => format!("{resume} updates the others, {undo} rolls back"),
         Some(RolloutHold::Failed) => {
             let failure = service.rollout.failure.as_ref().map(|cause| format!("the new version failed: {cause}; "));
-            format!("{}{resume} tries the failed version again, {undo} rolls back", failure.unwrap_or_default())
+            let peers: Vec<&str> = service.rollout.retries.awaited_peers.iter().map(|name| name.as_str()).collect();
+            let next = match update.verdict.awaits_retry() {
+                true => format!("it is tried again after the update of {}", peers.join(", ")),
+                false => format!("{resume} tries the failed version again"),
+            };
+            format!("{}{next}, {undo} rolls back", failure.unwrap_or_default())
         }
-        None if may_have_migrated(service, update) => {
+        None if matches!(update.verdict, Verdict::MayHaveMigrated) => {
             return Some(format!(
                 "the new version may have migrated its data, so the earlier one does not start by itself: correct the \
                  file, or {undo} starts the earlier version on that data"
@@ -112,16 +114,6 @@ fn waits(
     };
     let total = wanted.count() as usize;
     Some(format!("{} of {total} updated, {reason}", total.saturating_sub(decision.outdated)))
-}
-
-/// Whether a failed update has left no replica up, and only their data keeps them from going back.
-fn may_have_migrated(service: &Service, update: &Update) -> bool {
-    let Some(earlier) = &service.rollout.earlier else { return false };
-    update.phase == UpdatePhase::Failed
-        && !update.has_lasted
-        && !service.spec.is_job()
-        && !update.replicas.iter().any(|replica| replica.condition().is_up())
-        && fallback::can_migrate(service, &earlier.spec.task, service.task_spec())
 }
 
 /// `converged` depends on the state alone, not on the clock, so that a watcher of the state never misses it. A slot
@@ -193,7 +185,8 @@ fn count_slot(state: &ClusterState, service: &Service, slot: &Slot, view: &mut S
     let done = finished && task.status.state == TaskState::Complete;
     // A stopping task in a desired slot will be replaced, so the slot has not converged.
     let stays = task.desired == Desired::Run;
-    view.converged &= alone && updated && stays && (up || done);
+    let is_resuming = task.status.paused && !task.paused;
+    view.converged &= alone && updated && stays && !is_resuming && (up || done);
 }
 
 /// Whether the task has terminated and will not be restarted.

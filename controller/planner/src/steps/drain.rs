@@ -26,9 +26,10 @@ use crate::{
         gate::{Gate, Permit},
     },
     locality::{placement, volumes},
-    policy::{budget::Disruption, wait::Wait},
+    policy::budget::Disruption,
     replica::{desired_slots::DesiredSlots, replacement, restart},
     scheduler::{Hosts, MAX_REJECTIONS, Requirements},
+    wait::Wait,
 };
 
 /// A task that cannot be moved, with its service.

@@ -8,8 +8,7 @@ use roster_model::{cause::StopReason, id::Slot, task::Task};
 
 use crate::{
     draft::{Creation, Draft},
-    policy::spec_version::is_begun,
-    replica::desired_slots::DesiredSlots,
+    replica::{desired_slots::DesiredSlots, spec_version::is_begun},
 };
 
 /// How many more slots may be updated for now.

@@ -15,11 +15,7 @@ use roster_model::{
 use crate::{
     HISTORY,
     draft::Draft,
-    policy::{
-        spec_version,
-        update::{Update, UpdatePhase},
-    },
-    replica::{desired_slots::DesiredSlots, fallback},
+    replica::{desired_slots::DesiredSlots, fallback, spec_version, update::UpdatePhase, verdict::judge},
 };
 
 /// How long a finished one-off stays before its automatic removal, so that watchers can see how it exited.
@@ -80,7 +76,7 @@ fn last_tasks_to_keep(draft: &mut Draft, service: &Service, wanted: &DesiredSlot
     if tasks.is_empty() || wanted.count() == 0 && service.rollout.is_held() {
         return tasks;
     }
-    let update = Update::new(&draft.state, service, wanted, &draft.clock);
+    let update = judge(&draft.state, service, wanted, &draft.clock);
     if update.phase >= UpdatePhase::Monitoring {
         return Vec::new();
     }

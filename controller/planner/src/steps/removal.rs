@@ -5,10 +5,7 @@ use std::sync::Arc;
 use roster_controller_core::state::{ClusterState, Service};
 use roster_model::task::Task;
 
-use crate::{
-    draft::Draft,
-    policy::{depends_on, wait::Wait},
-};
+use crate::{draft::Draft, replica::peers, wait::Wait};
 
 /// What the service's tasks wait for, if it is being removed. Adds no change to the draft.
 pub(crate) fn check(draft: &mut Draft, service: &Service) -> Result<(), Wait> {
@@ -45,7 +42,7 @@ fn running_dependent<'a>(state: &'a ClusterState, service: &Service) -> Option<&
         return None;
     }
     // Specs from before and after a change may form a dependency cycle, which must not deadlock.
-    let needed = depends_on::transitive(state, service);
+    let needed = peers::dependencies(state, service);
     for other in state.services.values().filter(|other| other.removing && other.id.stack == service.id.stack) {
         if needed.contains(&other.id.name) || other.stops_before().all(|name| *name != service.id.name) {
             continue;

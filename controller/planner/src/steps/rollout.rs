@@ -14,27 +14,27 @@ use roster_model::{
     task::{Desired, Task},
 };
 
-use super::{hold, rollback};
+use super::{hold, verdict};
 use crate::{
     clock::Clock,
     draft::{
         Creation, Draft,
         gate::{Gate, Permit},
     },
-    policy::{
-        budget::{self, Disruption},
-        depends_on, spec_version,
-        update::{Update, UpdatePhase, proves_nothing},
-        wait::Wait,
-    },
+    policy::budget::{self, Disruption},
     replica::{
         condition::ReplicaCondition,
+        depends_on,
         desired_slots::DesiredSlots,
         former_writers::passes_volume_on,
         partner,
         record::{Replica, TaskRecord},
         replacement::{can_be_replaced, is_alone},
+        spec_version,
+        update::{Update, UpdatePhase, proves_nothing},
+        verdict::judge,
     },
+    wait::Wait,
 };
 
 /// What a rollout does next. The status shows the same decision.
@@ -70,13 +70,13 @@ struct Progress {
 }
 
 pub(crate) fn reconcile(draft: &mut Draft, service: &Arc<Service>, wanted: &DesiredSlots) {
-    let update = Update::new(&draft.state, service, wanted, &draft.clock);
+    let update = judge(&draft.state, service, wanted, &draft.clock);
     let Decision { actions, wait, .. } = decide(draft, service, wanted, &update);
     if let Some(wait) = wait
         && actions.is_empty()
         && !draft.full()
     {
-        rollback::after_preparation(draft, service, &wait);
+        verdict::after_preparation(draft, service, &wait);
     }
     for action in actions {
         if draft.full() {

@@ -11,20 +11,18 @@ use roster_model::{
     task::{Desired, Task, TaskState},
 };
 
-use super::{cron, failed_update, hold, rebalance, removal, rollback, rollout};
+use super::{cron, hold, rebalance, removal, rollout, succession, verdict};
 use crate::{
     draft::{Creation, Draft},
     locality::volumes::{self, Data},
     replica::{
         brake,
-        condition::ReplicaCondition,
         desired_slots::DesiredSlots,
-        history::Failures,
         lost::{Reachability, reachability},
-        partner,
-        record::TaskRecord,
-        replacement,
+        partner, replacement,
         restart::{self, Restart},
+        spec_version,
+        update::handover_proof,
     },
 };
 
@@ -43,10 +41,12 @@ pub(crate) fn reconcile_service(draft: &mut Draft, service: &Arc<Service>) {
     if draft.state.is_stopped(service) && !service.removing {
         return await_stop(draft, service);
     }
-    let service = &rollback::reconcile(draft, service);
+    if let Err(wait) = succession::check_prepared(draft, service) {
+        return verdict::after_preparation(draft, service, &wait);
+    }
+    let service = &verdict::reconcile(draft, service);
     let service = &cron::reconcile(draft, service);
     let wanted = DesiredSlots::of(&draft.state, service, &draft.clock);
-    let service = &failed_update::reconcile(draft, service, &wanted);
     if !service.rollout.is_held()
         && let Some(slots) = draft.unsteady_slots(service, &wanted)
     {
@@ -128,7 +128,9 @@ fn stop_surplus(draft: &mut Draft, service: &Service, slot: &Slot) {
         _ => StopReason::ScaledDown,
     };
     for task in live(draft, service, slot) {
-        stop(draft, &task, reason.clone());
+        if !succession::keeps(&draft.state, service, &task) {
+            stop(draft, &task, reason.clone());
+        }
     }
 }
 
@@ -218,17 +220,9 @@ fn hand_over(draft: &mut Draft, service: &Arc<Service>, older: &[&Arc<Task>], ne
             return false;
         }
     }
-    let record = TaskRecord::new(&draft.state, service, newest, &draft.clock);
-    let moved = older.iter().find(|older| older.spec_version == newest.spec_version);
-    let moved = moved.map(|moved| TaskRecord::new(&draft.state, service, moved, &draft.clock).condition);
-    let proof = match (moved, record.condition) {
-        (None, _) => draft.update(service).proof(service, &record).map_err(|wait| wait.time_left()),
-        (_, ReplicaCondition::Stable) => Ok(()),
-        // A move never trades a stable task for one that is not.
-        (Some(old), ReplicaCondition::Monitored { .. }) if !by_choice && old != ReplicaCondition::Stable => Ok(()),
-        (_, new) => Err(new.stable_in()),
-    };
-    if let Err(left) = proof {
+    let moved = older.iter().find(|older| older.spec_version == newest.spec_version).copied();
+    let update = draft.update(service);
+    if let Err(left) = handover_proof(&draft.state, service, &update, newest, moved, by_choice, &draft.clock) {
         left.into_iter().for_each(|left| draft.wake_in(left));
         return false;
     }
@@ -244,9 +238,7 @@ fn hand_over(draft: &mut Draft, service: &Arc<Service>, older: &[&Arc<Task>], ne
 
 /// Reconciles a task that has no node yet.
 fn wait(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>) -> bool {
-    // A job's pending run keeps its spec, even if the next run will have another, but a failed one is not retried.
-    let is_due_run = service.awaits_run() && Failures::before(task) == Failures::None;
-    if task.spec_version != draft.next_version(service, Some(task)) && !is_due_run {
+    if task.spec_version != draft.next_version(service, Some(task)) && !spec_version::is_due_run(service, task) {
         stop(draft, task, rollout::outdated(&draft.state, service, task));
         return true;
     }

@@ -10,6 +10,8 @@
 //! maintain NAME DURATION | off NAME      begins maintenance; the user confirms that it is off
 //! apply SERVICE [KEY=VALUE]...          puts the stack with this service changed (see `change_spec`)
 //! rollback SERVICE [KEY=VALUE]...       the same, as the return to an earlier revision
+//! force                                 puts the unchanged stack, with --force
+//! signal SLOT                           a user sends it SIGTERM
 //! prune SERVICE...                      puts the stack with only these services, and --prune
 //! rename OLD NEW [KEY=VALUE]...         the same, with this service under another name
 //! shutdown NODE [SLOT]...               its host reports a shutdown, in which these replicas have yet to stop
@@ -24,7 +26,7 @@
 //! plan                                  plans once and applies the plan
 //! run                                   plans and lets the agents obey until nothing moves
 //! obey                                  lets the agents obey, without a plan
-//! state SLOT STATE [healthy|unhealthy|starting|fails-probe|not-ready|listens]
+//! state SLOT STATE [healthy|unhealthy|starting|fails-probe|not-ready|listens|IMPAIRMENT]
 //! fail SLOT [exit=N] | reject SLOT | lease-lost SLOT | complete SLOT
 //! collide SLOT                          its node rejects it, because a subnet collides there
 //! advance DURATION
@@ -133,6 +135,20 @@ impl Stage {
             ("release-brake", []) => self.command(Command::ReleaseBrake),
             ("apply", [name, options @ ..]) => self.put(name, options),
             ("rollback", [name, options @ ..]) => self.roll_back(name, options),
+            ("force", []) => {
+                let found = Findings { is_forced: true, ..Findings::default() }.into();
+                self.command(Command::PutStack {
+                    stack: stack_of(&list(&self.specs)),
+                    prune: false,
+                    base: None,
+                    record: None,
+                    found,
+                });
+            }
+            ("signal", [slot]) => self.command(Command::NoteSignal {
+                tasks: [self.current(slot).id.clone()].into(),
+                signal: "TERM".to_owned(),
+            }),
             ("prune", names) => self.prune(names),
             ("rename", [old, new, options @ ..]) => self.rename(old, new, options),
             ("shutdown", [name, slots @ ..]) => {
@@ -451,6 +467,8 @@ impl Stage {
                 format!("roll back {service}, because {} failed: {cause}", name(task))
             }
             Change::HoldUpdate { service, .. } => format!("hold the update of {}", service.name),
+            Change::RetryUpdate { service, .. } => format!("retry the update of {}", service.name),
+            Change::HandleTask { task, handling } => format!("handle {}: {handling:?}", name(task)),
             Change::KeepEarlier { service } => format!("keep what the earlier version of {service} needs"),
             Change::ForgetPreparations { service } => format!("forget the preparations of {service}"),
             Change::Settle { service } => format!("settle {service}"),
@@ -497,7 +515,10 @@ impl Stage {
         let node = task.node.as_ref().expect("a placed task");
         let mut set = self.world.state.assignment_set(node);
         self.world.state.add_start_settings(node, &mut set);
-        let awaited = set.tasks[&task.id].awaited_listeners.as_ref().expect("a predecessor");
+        if let Some(retries @ 1..) = set.tasks[&task.id].update_retries {
+            self.say(&format!("retry {retries}"));
+        }
+        let Some(awaited) = &set.tasks[&task.id].awaited_listeners else { return self.say("as at a first start") };
         let ports: Vec<String> = awaited.ports.iter().map(ToString::to_string).collect();
         self.say(&format!("{ports:?}, required {}, in generation {}", awaited.is_required, set.generation));
     }

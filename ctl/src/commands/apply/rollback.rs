@@ -1,6 +1,10 @@
 //! Returns to what worked before a failed apply, or says how to.
 
-use roster_client::{Client, all, apply::Wanted, converge::Goal};
+use roster_client::{
+    Client, all,
+    apply::{ApplyOptions, Wanted},
+    converge::Goal,
+};
 use roster_model::{
     report::{FilePlan, Revision, ServiceAction, StackPlan},
     spec::{FileId, FileKind},
@@ -130,9 +134,16 @@ pub(super) async fn wait_or_roll_back(
         }
         Some(Rollback::Revision { number: revision, .. }) => {
             let wanted = Wanted::Earlier(wire::EarlierStack { stack: stack.to_string(), revision });
-            let (version, mut plan) =
-                plan_and_apply(client, &wanted, prunes, (!quiet).then(Reveal::default), None, None, async |_| {})
-                    .await?;
+            let (version, mut plan) = plan_and_apply(
+                client,
+                &wanted,
+                ApplyOptions { prune: prunes, force: false },
+                (!quiet).then(Reveal::default),
+                None,
+                None,
+                async |_| {},
+            )
+            .await?;
             plan.services.retain(|service| service.action != ServiceAction::NotInFile);
             (Goal::of_plan(version, &plan), format!("revision {revision}"))
         }

@@ -103,6 +103,11 @@ pub(super) async fn details(client: &Client, goal: &Goal, seen: &Seen, shown: &B
     let mut out = "\n".to_owned();
     for view in seen.services.iter().filter(|view| !view.converged) {
         let _ = writeln!(out, "  {}", list::service_line(view, &seen.tasks));
+        if let Some(task) = seen.starting_task(view) {
+            let _ = writeln!(out, "    {}", render::diagnosis::slow_start_advice(task));
+        } else if view.has_failed_permanently() && view.hold.is_none() {
+            let _ = writeln!(out, "    `rctl restart {}` runs it again", view.id);
+        }
         if view.assessment.blocked_update.is_some() {
             let _ =
                 writeln!(out, "    `rctl rollout resume --force {}` continues anyway, and may interrupt it", view.id);

@@ -16,7 +16,7 @@ use roster_client::{
 };
 use roster_model::{
     cause::Cause,
-    id::{ServiceId, Version},
+    id::{ServiceId, TaskId, Version},
     service_state::Problem,
     task::Task,
 };
@@ -30,6 +30,10 @@ use crate::{
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A wait that is part of many ordinary starts is mentioned only after this time.
 const NOTE_DELAY: Duration = Duration::from_secs(3);
+/// After this time, the wait for a new version is explained, and again whenever it has doubled.
+const SLOW_START: Duration = Duration::from_secs(15);
+/// A start extends the default timeout by at most this much, because agents before 0.6.0 do not end every start.
+const LONGEST_START: Duration = Duration::from_secs(3600);
 
 pub(super) struct Observer {
     /// The version of the change that the command waits for.
@@ -47,6 +51,7 @@ struct State {
     deadline: Option<Instant>,
     /// The highest number so far, so that a crash loop is no progress.
     replicas_done: usize,
+    last_progress: Instant,
     observed: Observed,
 }
 
@@ -79,6 +84,7 @@ impl Observer {
             seen: Arc::default(),
             deadline: (!timeout.is_zero()).then(|| Instant::now() + timeout),
             replicas_done: 0,
+            last_progress: Instant::now(),
             observed: Observed::default(),
         };
         Self {
@@ -102,10 +108,15 @@ impl Observer {
         let mut state = self.state();
         state.seen = Arc::new(seen.clone());
         let replicas_done = seen.replicas_done();
+        let has_progressed = replicas_done > state.replicas_done;
+        if has_progressed {
+            (state.replicas_done, state.last_progress) = (replicas_done, Instant::now());
+        }
+        let is_starting = seen.services.iter().any(|view| view.assessment.is_starting);
         if let Some(timeout) = self.sliding_timeout
-            && replicas_done > state.replicas_done
+            && (has_progressed || is_starting && state.last_progress.elapsed() < LONGEST_START)
         {
-            (state.replicas_done, state.deadline) = (replicas_done, Some(Instant::now() + timeout));
+            state.deadline = Some(Instant::now() + timeout);
         }
         state.progress.iter_mut().try_for_each(|progress| progress.draw(&seen.services, &seen.tasks, settling, now()))
     }
@@ -124,12 +135,14 @@ impl Observer {
     pub(super) async fn run(&self, client: &Client) -> io::Result<Infallible> {
         let (mut stall, mut downloaded) = (Stall::default(), 0);
         let (mut pending, mut said) = (BTreeMap::new(), BTreeSet::new());
+        let mut slow_starts = BTreeMap::new();
         loop {
             tokio::time::sleep(INTERVAL).await;
             let seen = self.state().seen.clone();
             let is_downloading = self.follow_downloads(client, &seen, &mut downloaded).await;
             if self.state().progress.is_some() {
                 self.report_failures(client, &seen).await?;
+                self.report_slow_starts(client, &seen, &mut slow_starts).await?;
                 let notes = notes(client, &seen).await;
                 pending.retain(|key, _| notes.contains_key(key));
                 for (key, text) in notes {
@@ -157,6 +170,25 @@ impl Observer {
         }
         state.progress.iter_mut().for_each(|progress| progress.set_downloads(&downloads));
         !downloads.is_empty()
+    }
+
+    /// `waits` has when each task was first seen, and after what time it is reported next.
+    async fn report_slow_starts(
+        &self,
+        client: &Client,
+        seen: &Seen,
+        waits: &mut BTreeMap<TaskId, (Instant, Duration)>,
+    ) -> io::Result<()> {
+        for view in &seen.services {
+            let Some(task) = seen.starting_task(view) else { continue };
+            let (since, next) = waits.entry(task.id.clone()).or_insert((Instant::now(), SLOW_START));
+            if since.elapsed() >= *next {
+                *next *= 2;
+                let lines = diagnosis::last_lines(client, &task.id).await;
+                self.say(&render::diagnosis::slow_start(task, &lines, now()))?;
+            }
+        }
+        Ok(())
     }
 
     /// Prints the first failure of each service's current version.

@@ -319,7 +319,8 @@ impl Driver<'_> {
 
     async fn apply(&self, stack: &StackSpec) -> Result<(Version, report::StackPlan), Error> {
         let wanted = Wanted::File(stack.clone().into());
-        apply::plan_and_apply(&mut self.client.clone(), &wanted, false, None, None, None, async |_| {}).await
+        apply::plan_and_apply(&mut self.client.clone(), &wanted, Default::default(), None, None, None, async |_| {})
+            .await
     }
 
     async fn deploy(&self, stack: &StackSpec, timeout: Duration) -> Result<(), Error> {

@@ -99,7 +99,8 @@ async fn deploy_without_replicas(
         (spec.mode, spec.autoscale, spec.schedule) = (NO_REPLICAS, None, None);
     }
     let applied =
-        apply::plan_and_apply(client, &sources.wanted(), false, None, None, Some(guard), async |_| {}).await?;
+        apply::plan_and_apply(client, &sources.wanted(), Default::default(), None, None, Some(guard), async |_| {})
+            .await?;
     match apply::converged(client, applied, Waiting::default(), true).await? {
         Outcome::Done => Ok(()),
         _ => Err(Error::Usage("the command was not run".to_owned())),

@@ -31,7 +31,12 @@ impl Stall {
         };
         let (failing, others): (Vec<_>, Vec<_>) =
             seen.services.iter().map(|view| (view, tasks(view))).partition(|(view, tasks)| is_failing(view, tasks));
-        if is_downloading || failing.is_empty() || others.iter().any(|(view, tasks)| is_starting(seen, view, tasks)) {
+        let is_undecided = seen.services.iter().any(|view| view.assessment.is_starting);
+        if is_downloading
+            || is_undecided
+            || failing.is_empty()
+            || others.iter().any(|(view, tasks)| is_starting(seen, view, tasks))
+        {
             *self = Self::default();
             return false;
         }
@@ -58,6 +63,7 @@ impl Stall {
 fn is_failing(view: &ServiceView, tasks: &[&Task]) -> bool {
     let lacks_image = |task: &&Task| matches!(task.status.cause, Some(Cause::ImageUnavailable { .. }));
     matches!(view.assessment.problem, Some(Problem::CrashLooping | Problem::UpdateFailed | Problem::Unschedulable))
+        && !view.assessment.awaits_retry
         || tasks.iter().any(lacks_image)
 }
 
@@ -65,6 +71,7 @@ fn is_starting(seen: &Seen, view: &ServiceView, tasks: &[&Task]) -> bool {
     // An update creates no task until the service's dependencies are met.
     let is_awaited = |other: &ServiceView| !other.converged && view.spec.depends_on.contains_key(&other.id.name);
     let waits_for_others = view.assessment.blocked_update.is_some()
+        || view.assessment.awaits_retry
         || tasks.is_empty() && seen.services.iter().any(is_awaited)
         || tasks.iter().any(|task| matches!(task.status.cause, Some(Cause::Dependencies { .. })));
     seen.is_still_running(view) || !view.converged && !waits_for_others

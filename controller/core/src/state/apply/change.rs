@@ -14,7 +14,7 @@ use roster_model::{
     event::Action,
     feature::Feature,
     id::{NodeId, ServiceId, TaskId, Version},
-    task::{Desired, Task, TaskState, TaskStatus},
+    task::{Desired, Handling, Task, TaskState, TaskStatus},
 };
 
 use super::Edit;
@@ -71,7 +71,11 @@ impl Edit<'_> {
             Change::KeepEarlier { service } => self.keep_earlier(service),
             Change::ForgetPreparations { service } => self.forget_preparations(service),
             Change::Settle { service } => self.settle(service),
-            Change::HoldUpdate { service, failure } => self.hold_update(service, failure.as_ref()),
+            Change::HoldUpdate { service, failure, awaited_peers } => {
+                self.hold_update(service, failure.as_ref(), awaited_peers)
+            }
+            Change::RetryUpdate { service, finished_peers } => self.retry_update(service, finished_peers),
+            Change::HandleTask { task, handling } => self.handle_task(task, *handling),
             Change::Balanced { service } => self.end_rebalancing(service),
         }
     }
@@ -104,7 +108,7 @@ impl Edit<'_> {
             attempt: *attempt,
             replaces: replaces.clone(),
             past: *past,
-            predecessor: self.state.predecessor(service, slot).map(Box::new),
+            predecessor: self.state.predecessor(service, slot, *spec_version).map(Box::new),
             paused: false,
             shares_with: None,
             addresses: BTreeMap::new(),
@@ -183,6 +187,18 @@ impl Edit<'_> {
         let mut next = Task::clone(task);
         next.status.cause = Some(cause.clone());
         self.emit_task(Action::Wait, &next, || format!("{} waits", next.name()));
+        self.put_task(next);
+    }
+
+    fn handle_task(&mut self, id: &TaskId, handling: Handling) {
+        let Some(task) = self.state.tasks.get(id).filter(|task| task.status.impairment.is_some()) else { return };
+        let mut next = Task::clone(task);
+        next.status.handling = handling;
+        if handling == Handling::KeepTraffic {
+            self.emit_task(Action::Warn, &next, || {
+                format!("{} gets traffic, because too few replicas are up", next.name())
+            });
+        }
         self.put_task(next);
     }
 

@@ -12,12 +12,12 @@ use roster_model::{
     listeners::Listeners,
     node::{Availability, Node, NodeDescription, NodeState},
     spec::Placement,
-    task::{Desired, Health, LocalRestarts, PastRuns, Readiness, Task, TaskReport, TaskState, TaskStatus},
+    task::{Desired, Handling, Health, LocalRestarts, PastRuns, Readiness, Task, TaskReport, TaskState, TaskStatus},
 };
 
 use super::Edit;
 use crate::{
-    protocol::{FALLBACK, LARGEST_MEMORY_USER, RESOURCE_CONDITIONS, SAFE_UPDATES},
+    protocol::{CONVERGENCE, FALLBACK, LARGEST_MEMORY_USER, RESOURCE_CONDITIONS, SAFE_UPDATES},
     state::{
         ClusterState, Holder, MAX_LABEL_NAME, MAX_LABEL_VALUE, MAX_NODE_LABELS, MAX_NODES, Presence, Volume,
         command::Refusal,
@@ -345,7 +345,11 @@ impl Edit<'_> {
             && report.status.local_restart_count() > task.status.local_restart_count();
         let local_restarts = if is_restarted { &report.status } else { &task.status }.local_restarts.clone();
         let healthy_for = if self.state.controllers_support(SAFE_UPDATES) { report.status.healthy_for } else { None };
+        let impairment = if self.state.controllers_support(CONVERGENCE) { report.status.impairment } else { None };
         let mut reported = TaskStatus {
+            impairment,
+            handling: if impairment.is_some() { task.status.handling } else { Handling::default() },
+            was_signaled: task.status.was_signaled,
             oom_kills,
             local_restarts,
             healthy_for,
@@ -378,6 +382,8 @@ impl Edit<'_> {
         next.status = status;
         if next.status.has_come_up() {
             next.predecessor = None;
+        } else if next.status.state == TaskState::Complete && self.state.has_exited_early(&next) {
+            next.status.state = TaskState::Failed;
         }
         self.put_task(next.clone());
         if before.state != next.status.state {
@@ -414,7 +420,11 @@ fn listeners(state: &ClusterState, task: &Task, reported: &TaskStatus) -> Option
     match &reported.listeners {
         // An agent that has adopted the container knows less than the one that started it.
         Some(listeners) if listeners.start_time.is_some() || !known.as_ref().is_some_and(|known| known.any) => {
-            Some(listeners.clone())
+            let mut listeners = listeners.clone();
+            if !state.controllers_support(CONVERGENCE) {
+                listeners.image_ports.clear();
+            }
+            Some(listeners)
         }
         _ => known.clone(),
     }

@@ -20,12 +20,16 @@ impl Edit<'_> {
         if paused && self.state.task_spec(&task).is_some_and(|spec| spec.is_leased()) {
             return Err(Refusal::PausedSingleton(task.name()));
         }
-        let next = Task { paused, ..Task::clone(&task) };
+        self.put_paused(&task, paused);
+        Ok(())
+    }
+
+    pub(super) fn put_paused(&mut self, task: &Task, paused: bool) {
+        let next = Task { paused, ..task.clone() };
         self.emit_task(if paused { Action::Pause } else { Action::Resume }, &next, || match paused {
             true => format!("{} is to stand still", next.name()),
             false => format!("{} is to go on", next.name()),
         });
         self.put_task(next);
-        Ok(())
     }
 }

@@ -10,7 +10,10 @@ use roster_model::{
 };
 
 use super::Edit;
-use crate::state::{Runs, Service, command::Refusal};
+use crate::{
+    protocol::CONVERGENCE,
+    state::{Runs, Service, command::Refusal},
+};
 
 impl Edit<'_> {
     pub(super) fn note_signal(&mut self, tasks: &BTreeSet<TaskId>, signal: &str) {
@@ -18,6 +21,13 @@ impl Edit<'_> {
             let Some(task) = self.state.tasks.get(id).cloned() else { continue };
             self.changed = true;
             self.emit_task(Action::Warn, &task, || format!("{} got the signal {signal}", task.name()));
+            let terminates =
+                matches!(signal.to_uppercase().trim_start_matches("SIG"), "TERM" | "15" | "INT" | "2" | "QUIT" | "3");
+            if terminates && task.container.is_none() && self.state.controllers_support(CONVERGENCE) {
+                let mut next = Task::clone(&task);
+                next.status.was_signaled = true;
+                self.put_task(next);
+            }
         }
     }
 
@@ -86,11 +96,15 @@ impl Edit<'_> {
             return Err(Refusal::Replaced { task: id.clone(), name: task.name() });
         }
         if task.desired == Desired::Run {
-            let next = Task { desired: Desired::Stop(StopReason::Restarted), ..Task::clone(&task) };
-            self.emit_task(Action::Restart, &next, || format!("{} is to be restarted", next.name()));
-            self.put_task(next);
+            self.mark_for_restart(&task);
         }
         Ok(())
+    }
+
+    pub(super) fn mark_for_restart(&mut self, terminated: &Task) {
+        let next = Task { desired: Desired::Stop(StopReason::Restarted), ..terminated.clone() };
+        self.emit_task(Action::Restart, &next, || format!("{} is to be restarted", next.name()));
+        self.put_task(next);
     }
 
     fn service_to_restart(&self, id: &ServiceId) -> Result<Arc<Service>, Refusal> {

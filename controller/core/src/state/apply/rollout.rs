@@ -5,24 +5,25 @@ use std::{collections::BTreeSet, sync::Arc};
 use roster_model::{
     cause::Cause,
     event::Action,
-    id::ServiceId,
-    report::Paused,
+    id::{ServiceId, ServiceName},
+    report::{Paused, RolloutHold},
     spec::{FailureAction, ServiceSpec, StackSpec},
     task::Task,
 };
 
 use super::Edit;
 use crate::{
-    protocol::{FALLBACK, FEATURES},
+    protocol::{CONVERGENCE, FALLBACK, FEATURES},
     state::{
         Earlier, Rollout, Service,
-        command::{Refusal, RolloutAction},
+        command::{Findings, Refusal, RolloutAction},
+        rollout::Retries,
     },
 };
 
 impl Edit<'_> {
     /// The rollout state of a service that receives this spec.
-    pub(super) fn next_rollout(&self, before: &Service, spec: &ServiceSpec, was_never_up: bool) -> Rollout {
+    pub(super) fn next_rollout(&self, before: &Service, spec: &ServiceSpec, found: &Findings) -> Rollout {
         // Controllers of earlier releases would drop the rollout state, and the replicas of the state would diverge.
         let all_know = self.state.controllers_support(FEATURES);
         if before.removing || !all_know {
@@ -31,7 +32,8 @@ impl Edit<'_> {
         let rollout = &before.rollout;
         let same_task = before.spec.task == spec.task;
         let under_way = self.is_under_way(before);
-        let is_unproven = was_never_up || under_way || rollout.on_trial && !self.has_passed(before);
+        let is_unproven =
+            found.never_up.contains(&before.id.name) || under_way || rollout.on_trial && !self.has_passed(before);
         let earlier = match &rollout.earlier {
             // Only settings outside the task spec changed, and a rollback keeps them.
             Some(earlier) if same_task => {
@@ -63,7 +65,25 @@ impl Edit<'_> {
         let canary = (rollout.canary || !same_task) && earlier.is_some() && has_others;
         let keeps_earlier = rollout.keeps_earlier && earlier.is_some();
         let canary_failed = rollout.canary_failed && canary && same_task;
+        let is_serving = found.supports_convergence
+            && !same_task
+            && self.state.serves_port_of(&before.id, &spec.task)
+            && !self.state.has_completed(&before.id);
+        let replaces_server = earlier.is_some()
+            && !spec.restart.condition.restarts(true)
+            && !spec.task.ports.is_empty()
+            && (is_serving || rollout.replaces_server && (same_task || is_unproven));
+        let retries = if !same_task {
+            Retries::default()
+        } else if found.supports_convergence && before.is_held_as_failed() {
+            rollout.retries.after_user_retry()
+        } else {
+            rollout.retries.clone()
+        };
         Rollout {
+            replaces_server,
+            retries,
+            is_forced: rollout.is_forced && same_task,
             earlier,
             on_trial,
             canary,
@@ -138,12 +158,18 @@ impl Edit<'_> {
     }
 
     /// Holds the update as a canary update that gets no canaries. Unlike a pause, that does not hold back a corrected file.
-    pub(super) fn hold_update(&mut self, id: &ServiceId, failure: Option<&Cause>) {
+    pub(super) fn hold_update(
+        &mut self,
+        id: &ServiceId,
+        failure: Option<&Cause>,
+        awaited_peers: &BTreeSet<ServiceName>,
+    ) {
         let Some(service) = self.state.services.get(id).filter(|service| !service.is_held_as_failed()) else { return };
         let rollout = Rollout {
             canary: true,
             canary_failed: service.spec.canary > 0,
             failure: failure.cloned(),
+            retries: Retries { awaited_peers: awaited_peers.clone(), ..service.rollout.retries.clone() },
             retries_on_apply: self.state.controllers_support(FALLBACK),
             ..service.rollout.clone()
         };
@@ -172,17 +198,54 @@ impl Edit<'_> {
         }
     }
 
-    /// Resumes the rollout. A paused or failed one continues only to its canary hold, and waits there again.
+    /// Marks the updates that have yet to reach or to bring up a replica.
+    pub(super) fn mark_as_forced(&mut self, stack: &StackSpec) {
+        for name in stack.services.keys() {
+            let id = ServiceId::new(stack.name.clone(), name.clone());
+            if let Some(service) = self.state.services.get(&id)
+                && !service.rollout.is_forced
+                && self
+                    .state
+                    .slots_of(&id)
+                    .filter_map(|slot| self.state.newest_task(&id, slot))
+                    .any(|task| task.spec_version != service.spec_version || service.is_update_by(task))
+            {
+                let rollout = Rollout { is_forced: true, ..service.rollout.clone() };
+                self.put_service(Service { rollout, ..Service::clone(service) });
+            }
+        }
+    }
+
     fn resume_rollout(&mut self, id: &ServiceId, by: &str) {
         let Some(service) = self.state.services.get(id).filter(|service| service.rollout.is_held()) else { return };
-        // A service without more replicas than canaries is updated without a hold.
-        let has_others =
-            service.rollout.failure.is_none() || service.replicas().is_none_or(|count| count > service.spec.canary);
-        let retries_canaries = service.rollout.canary_failed && has_others;
-        let canary = service.rollout.canary && (service.rollout.paused.is_some() || retries_canaries);
-        let canary_failed = service.rollout.canary_failed && service.rollout.paused.is_some();
-        let rollout = Rollout { paused: None, canary, canary_failed, failure: None, ..service.rollout.clone() };
+        let mut rollout = resumed(service);
+        if service.hold() == Some(RolloutHold::Failed) && self.state.controllers_support(CONVERGENCE) {
+            rollout.retries = rollout.retries.after_user_retry();
+        }
         self.put_service(Service { rollout, ..Service::clone(service) });
         self.emit_service(Action::Resume, id, || format!("{by} resumed the rollout of {id}"));
     }
+
+    pub(super) fn retry_update(&mut self, id: &ServiceId, finished_peers: &BTreeSet<ServiceName>) {
+        let Some(service) = self.state.services.get(id) else { return };
+        let mut rollout = resumed(service);
+        rollout.retries.awaited_peers.clear();
+        rollout.retries.finished_peers.extend(finished_peers.iter().cloned());
+        self.put_service(Service { rollout, ..Service::clone(service) });
+        let peers: Vec<&str> = finished_peers.iter().map(ServiceName::as_str).collect();
+        self.emit_service(Action::Resume, id, || {
+            format!("the update of {id} is retried after that of {}", peers.join(", "))
+        });
+    }
+}
+
+/// The rollout after its hold has ended. A paused or failed one continues only to its canary hold, and waits there again.
+fn resumed(service: &Service) -> Rollout {
+    // A service without more replicas than canaries is updated without a hold.
+    let has_others =
+        service.rollout.failure.is_none() || service.replicas().is_none_or(|count| count > service.spec.canary);
+    let retries_canaries = service.rollout.canary_failed && has_others;
+    let canary = service.rollout.canary && (service.rollout.paused.is_some() || retries_canaries);
+    let canary_failed = service.rollout.canary_failed && service.rollout.paused.is_some();
+    Rollout { paused: None, canary, canary_failed, failure: None, ..service.rollout.clone() }
 }

@@ -214,6 +214,9 @@ impl Edit<'_> {
         next.version = self.version;
         next.updated_at = self.at;
         if before.spec.task != spec.task {
+            if found.supports_convergence && !found.never_up.contains(&id.name) {
+                self.state.record_listeners(&mut next);
+            }
             // When returning to the earlier spec, reuse its version so that the tasks that still run it are kept.
             let earlier = before.rollout.earlier.as_ref().filter(|earlier| earlier.spec.task == spec.task);
             let runs = |version: &Version| {
@@ -223,7 +226,7 @@ impl Edit<'_> {
             next.spec_version = earlier.map(|earlier| earlier.version).filter(runs).unwrap_or(self.version);
             next.specs.entry(next.spec_version).or_insert_with(|| Arc::new(spec.task.clone()));
         }
-        next.rollout = self.next_rollout(before, spec, found.never_up.contains(&id.name));
+        next.rollout = self.next_rollout(before, spec, found);
         next.rollout.canary_failed &= !is_retry;
         next.runs = self.runs_of(Some(before), spec);
         next.put_spec(spec.clone());

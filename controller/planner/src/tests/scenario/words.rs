@@ -12,7 +12,7 @@ use roster_model::{
         Measure, Mode, Mount, NetworkMode, Overlap, PidMode, Port, Protocol, RestartCondition, Schedule, ServiceSpec,
         UpdateOrder, UpdatePolicy,
     },
-    task::{Health, Readiness, TaskState, TaskStatus},
+    task::{Health, Impairment, Readiness, TaskState, TaskStatus},
 };
 
 use crate::world::{World, connection};
@@ -39,7 +39,23 @@ pub(super) fn status(world: &World, options: &[&str]) -> TaskStatus {
     match health {
         ["listens"] => {
             let ports = [ExposedPort { port: 80, protocol: Protocol::Tcp }].into();
-            status.listeners = Some(Listeners { ports, any: true, start_time: Some(Duration::ZERO) }.into());
+            status.listeners =
+                Some(Listeners { ports, any: true, start_time: Some(Duration::ZERO), ..Listeners::default() }.into());
+        }
+        ["listens-nowhere"] => {
+            status.listeners = Some(Listeners { start_time: Some(Duration::ZERO), ..Listeners::default() }.into())
+        }
+        ["missing-ports"] => (status.health, status.impairment) = (Health::Starting, Some(Impairment::MissingPorts)),
+        [kind @ ("timeout" | "slow" | "errors" | "unresponsive")] => {
+            status.health = Health::Unhealthy;
+            status.cause = Some(Cause::Unhealthy { failures: 3, output: String::new() });
+            status.healthy_for = Some(Duration::from_secs(6));
+            status.impairment = Some(match *kind {
+                "timeout" => Impairment::Timeout,
+                "slow" => Impairment::Slow,
+                "errors" => Impairment::Errors,
+                _ => Impairment::Unresponsive,
+            });
         }
         ["not-ready"] => status.readiness = Readiness::NotReady,
         ["fails-probe"] => {

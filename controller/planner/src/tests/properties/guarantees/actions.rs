@@ -286,7 +286,7 @@ fn apply_without_profile(Simulation { world, file, .. }: &mut Simulation) {
     assert_eq!(world.state.services.get(&worker), before.as_ref());
 }
 
-/// Ends the faults of the hosts, and checks that a file that works is all that it takes to repair the services.
+/// Ends the faults of the hosts, and checks that applying the original file is all that it takes to repair the services.
 pub(super) fn repair(simulation: &mut Simulation) {
     simulation.hosts.broken.clear();
     for node in NODES {
@@ -295,11 +295,11 @@ pub(super) fn repair(simulation: &mut Simulation) {
         let remove = vec!["excluded".to_owned()];
         simulation.world.apply(Command::SetNodeLabels { node: node_id(node), put: BTreeMap::new(), remove });
     }
-    let revision = simulation.world.state.version.to_string();
+    simulation.hosts.running().for_each(|container| container.is_overloaded = false);
+    // A container that was started with a fault gets the time to fail.
+    simulation.run(2);
     for service in SERVICES.map(|service| current_name(simulation, service)) {
-        let mut spec = spec(service, App::StopsSlowly, Policy::Default);
-        spec.task.command = Some(vec![revision.clone()]);
-        simulation.file.insert(service, spec);
+        simulation.file.insert(service, spec(service, App::StopsSlowly, Policy::Default));
         on_service(simulation, service_id(service), ServiceAction::Rollout(RolloutAction::Resume));
     }
     apply_file(simulation);

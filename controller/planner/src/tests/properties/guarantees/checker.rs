@@ -211,7 +211,18 @@ impl Checker<'_> {
         let replaces_server = last.is_some_and(|last| last.app.works() && last.version < new.version && !last.is_job)
             && !all.any(|it| it.app == App::NeverListens && it.version < new.version);
         let is_restart = last.is_some_and(|last| service.specs.get(&last.version) == service.specs.get(&new.version));
+        let was_stopped = self
+            .world
+            .state
+            .tasks_in(&new.service, &new.slot)
+            .any(|task| task.desired == Desired::Stop(StopReason::Requested))
+            || self
+                .hosts
+                .replicas(&new.service)
+                .get(&new.slot)
+                .is_some_and(|runs| runs.iter().any(|run| matches!(run.stop, Some((StopReason::Requested, _)))));
         let is_update = new.version == service.spec_version
+            && !was_stopped
             && !is_restart
             && !service.rollout.goes_back()
             && service.spec.update.failure_action != FailureAction::Continue;
@@ -337,8 +348,9 @@ impl Checker<'_> {
         let works = |spec: &ServiceSpec| {
             App::from_image(&spec.task.image).works() && !self.hosts.disturbed.contains(&service.id)
         };
-        let is_rolled_back =
-            service.rollout.rolled_back.is_some() && self.file.get(service.id.name.as_str()).is_some_and(works);
+        // A file that has returned to the earlier spec does not have the version that failed.
+        let wanted = self.file.get(service.id.name.as_str()).filter(|spec| spec.task != service.spec.task);
+        let is_rolled_back = service.rollout.rolled_back.is_some() && wanted.is_some_and(works);
         let is_held = service.is_held_as_failed() && works(&service.spec);
         self.require(!is_rolled_back && !is_held, "a working version is never rolled back or held", &service.id);
     }

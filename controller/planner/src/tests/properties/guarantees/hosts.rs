@@ -10,7 +10,7 @@ use roster_model::{
     id::{NodeId, ServiceId, Slot, TaskId, Version, VolumeName},
     listeners::{AwaitedListeners, LISTEN_TIMEOUT, Listeners},
     spec::{ExposedPort, Protocol},
-    task::{Health, LocalRestarts, Readiness, TaskState, TaskStatus},
+    task::{Handling, Health, Impairment, LocalRestarts, Readiness, TaskState, TaskStatus},
     time::Timestamp,
 };
 
@@ -24,6 +24,9 @@ const LATE: u64 = 12;
 /// How long a slow program takes to listen, and a job to complete.
 const SHORT: u64 = 3;
 const DOWNLOAD: u64 = 20;
+/// Longer than a healthcheck takes to fail.
+const MIGRATION: u64 = 150;
+const READINESS_TIMEOUT: u64 = 120;
 
 pub(super) const PORT: ExposedPort = ExposedPort { port: 80, protocol: Protocol::Tcp };
 pub(super) const BAD_NODE: &str = "b";
@@ -46,10 +49,12 @@ pub(super) enum App {
     DownloadsSlowly,
     MissingImage,
     FitsNowhere,
+    /// It is unhealthy, and opens no port, until it has migrated its database.
+    Migrates,
 }
 
 impl App {
-    pub(super) const ALL: [Self; 14] = [
+    pub(super) const ALL: [Self; 15] = [
         Self::Works,
         Self::StopsSlowly,
         Self::NeverStarts,
@@ -64,6 +69,7 @@ impl App {
         Self::DownloadsSlowly,
         Self::MissingImage,
         Self::FitsNowhere,
+        Self::Migrates,
     ];
 
     pub(super) fn from_image(image: &str) -> Self {
@@ -71,7 +77,7 @@ impl App {
     }
 
     pub(super) fn works(self) -> bool {
-        matches!(self, Self::Works | Self::StopsSlowly | Self::StartsSlowly | Self::DownloadsSlowly)
+        matches!(self, Self::Works | Self::StopsSlowly | Self::StartsSlowly | Self::DownloadsSlowly | Self::Migrates)
     }
 
     pub(super) fn image(self) -> String {
@@ -100,6 +106,8 @@ pub(super) struct Container {
     pub(super) has_answered: bool,
     /// What its assignment tells its agent to wait for.
     pub(super) awaited: Option<AwaitedListeners>,
+    pub(super) is_update: bool,
+    pub(super) handling: Handling,
     /// It keeps running, but its host is partitioned from the others. `exit` is what they observe.
     pub(super) is_isolated: bool,
     /// Its replica has been removed. A later replica of the same name is no update of that one.
@@ -119,7 +127,22 @@ impl Container {
     }
 
     fn is_healthy(&self) -> bool {
-        self.age >= self.start_time() && !self.is_never_healthy() && !self.lacks_required_port()
+        self.age >= self.start_time() && !self.is_never_healthy() && !self.lacks_required_port() && !self.is_impaired()
+    }
+
+    fn is_impaired(&self) -> bool {
+        self.app == App::HealthyOnce && self.unhealthy_at().is_some_and(|age| self.age >= age)
+    }
+
+    /// The age from which its agent reports it as unhealthy without stopping it.
+    fn unhealthy_at(&self) -> Option<u64> {
+        match self.app {
+            _ if !self.has_probes => None,
+            App::HealthyOnce => Some(PROBE_INTERVAL * u64::from(1 + RETRIES)),
+            App::Migrates if self.age < MIGRATION => Some(PROBE_INTERVAL * u64::from(RETRIES)),
+            App::NeverReady if self.is_update => Some(PROBE_INTERVAL + READINESS_TIMEOUT),
+            _ => None,
+        }
     }
 
     fn lacks_required_port(&self) -> bool {
@@ -131,6 +154,7 @@ impl Container {
         let probe_time = if self.has_probes { PROBE_INTERVAL } else { 0 };
         match (self.app, &self.awaited) {
             (App::StartsSlowly, _) => SHORT,
+            (App::Migrates, _) if !self.is_job => MIGRATION,
             (App::NeverListens, Some(awaited)) if !awaited.ports.is_empty() => probe_time + awaited.timeout.as_secs(),
             (App::NeverListens, None) if !self.has_probes => LISTEN_TIMEOUT.as_secs(),
             _ => probe_time,
@@ -173,7 +197,7 @@ impl Container {
             App::ExitsAtOnce => exited(1),
             App::ExitsLate => exited(LATE + if self.has_probes { PROBE_INTERVAL } else { 0 }),
             _ if self.is_job => Some((SHORT, TaskState::Complete, Cause::Exited { code: 0 })),
-            App::HealthyOnce if self.has_probes => unhealthy(1),
+            App::HealthyOnce if self.handling == Handling::Replace => unhealthy(1),
             _ if self.is_never_healthy() => unhealthy(0),
             _ => None,
         }
@@ -187,7 +211,7 @@ impl Container {
     }
 
     pub(super) fn seconds_to_next_change(&self) -> Option<u64> {
-        let ages = self.end().map(|(age, ..)| age).into_iter().chain([self.start_time()]);
+        let ages = self.end().map(|(age, ..)| age).into_iter().chain([self.start_time()]).chain(self.unhealthy_at());
         ages.filter(|age| self.exit.is_none() && *age > self.age).map(|age| age - self.age).min()
     }
 
@@ -208,11 +232,23 @@ impl Container {
             status.health = Health::Unhealthy;
             status.cause = Some(Cause::NotReady { reason: "it does not listen".to_owned() });
         }
+        if self.unhealthy_at().is_some_and(|age| self.age >= age) {
+            status.health = Health::Unhealthy;
+            status.cause = Some(match self.app {
+                App::NeverReady => Cause::NotReady { reason: "it is not ready".to_owned() },
+                App::Migrates => Cause::Unhealthy { failures: 0, output: String::new() },
+                _ => Cause::Unhealthy { failures: RETRIES, output: String::new() },
+            });
+        }
+        if self.is_impaired() {
+            (status.impairment, status.readiness) = (Some(Impairment::Errors), Readiness::Ready);
+        }
         if self.answers() && !self.is_job {
             let any = self.app != App::NeverListens;
             let (ports, start_time) =
                 (any.then_some(PORT).into_iter().collect(), Duration::from_secs(self.start_time()));
-            status.listeners = Some(Listeners { ports, any, start_time: Some(start_time) }.into());
+            status.listeners =
+                Some(Listeners { ports, any, start_time: Some(start_time), ..Listeners::default() }.into());
         }
         status
     }

@@ -154,6 +154,7 @@ impl Simulation {
             self.start(task, node);
         }
         let container = self.hosts.containers.iter_mut().rfind(|container| container.task == task.id)?;
+        container.handling = task.status.handling;
         container.advance(0);
         container.has_answered |= container.answers();
         let status = container.status(self.world.now);
@@ -195,6 +196,8 @@ impl Simulation {
             is_overloaded: false,
             has_answered: false,
             awaited: set.tasks[&task.id].awaited_listeners.clone(),
+            is_update: set.tasks[&task.id].update_retries.is_some(),
+            handling: task.status.handling,
             is_isolated: false,
             is_orphaned: false,
             was_held: false,

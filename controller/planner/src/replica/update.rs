@@ -20,23 +20,20 @@ use std::{
 
 use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
-    cause::StopReason,
+    cause::{Cause, StopReason},
     collect::CollectBTree,
-    id::Slot,
+    id::{ServiceId, ServiceName, Slot, VolumeName},
     task::{Desired, Task, TaskState},
 };
 
-use super::wait::Wait;
-use crate::{
-    clock::Clock,
-    replica::{
-        condition::ReplicaCondition,
-        desired_slots::DesiredSlots,
-        partner,
-        record::{Replica, TaskRecord},
-        restart,
-    },
+use super::{
+    condition::ReplicaCondition,
+    desired_slots::DesiredSlots,
+    partner,
+    record::{Replica, TaskRecord},
+    restart,
 };
+use crate::{clock::Clock, wait::Wait};
 
 /// The update is in the least phase that any of its replicas is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,25 +45,67 @@ pub(crate) enum UpdatePhase {
     Complete,
 }
 
+/// What happens to an update, and why. [`super::verdict`] decides it.
+#[derive(Clone, Debug)]
+pub(crate) enum Verdict {
+    Continue,
+    /// It goes no further, and the restart policy keeps trying the new version.
+    Failing,
+    /// The same, although no replica is up, because the earlier version may not understand the data.
+    MayHaveMigrated,
+    /// The same, although it is on trial, because the earlier version would share a volume with this writer.
+    SecondWriter {
+        volume: VolumeName,
+        writer: ServiceId,
+    },
+    RollBack(Arc<Task>),
+    /// Its failing replicas go back to the earlier version, and the others keep theirs.
+    Hold {
+        failure: Option<Cause>,
+        awaited_peers: BTreeSet<ServiceName>,
+    },
+    /// It is on hold until a user retries it.
+    Held,
+    /// It is on hold until other services have been updated, which may take only this much time.
+    AwaitPeers(Option<Duration>),
+    /// These services have been updated since it failed.
+    Retry(BTreeSet<ServiceName>),
+}
+
+impl Verdict {
+    pub(crate) fn is_failure(&self) -> bool {
+        !matches!(self, Self::Continue)
+    }
+
+    pub(crate) fn awaits_retry(&self) -> bool {
+        match self {
+            Self::Hold { awaited_peers, .. } => !awaited_peers.is_empty(),
+            verdict => matches!(verdict, Self::AwaitPeers(_) | Self::Retry(_)),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Update {
+    pub(crate) verdict: Verdict,
     pub(crate) phase: UpdatePhase,
     /// How soon the phase may improve without any event.
     pub(crate) changes_in: Option<Duration>,
     /// The last crash of each replica that fails because of the latest version.
-    pub(crate) failures: BTreeMap<Slot, Arc<Task>>,
+    pub(super) failures: BTreeMap<Slot, Arc<Task>>,
     /// The replicas that failed already with a version that works in others.
     pub(crate) broken_before: BTreeSet<Slot>,
     /// The failing replicas that the update does not wait for: those broken before, and those that its policy tolerates.
     pub(crate) skipped: BTreeSet<Slot>,
     /// A replica has been up with the latest version for the monitor period.
-    pub(crate) has_lasted: bool,
+    pub(super) has_lasted: bool,
     /// The wanted replicas that have had a task, in order.
     pub(crate) replicas: Vec<Replica>,
 }
 
 impl Update {
-    pub(crate) fn new(state: &ClusterState, service: &Service, wanted: &DesiredSlots, clock: &Clock) -> Self {
+    /// The facts, without a verdict.
+    pub(super) fn new(state: &ClusterState, service: &Service, wanted: &DesiredSlots, clock: &Clock) -> Self {
         let replicas = Replica::all(state, service, &wanted.slots(), clock);
         let mut updated = state.tasks_of(&service.id).filter(|task| task.spec_version == service.spec_version);
         let mut update = Self {
@@ -75,6 +114,7 @@ impl Update {
             } else {
                 UpdatePhase::Complete
             },
+            verdict: Verdict::Continue,
             changes_in: None,
             failures: BTreeMap::new(),
             broken_before: broken_before(state, service, &replicas, clock),
@@ -127,6 +167,12 @@ impl Update {
         }
     }
 
+    /// In how many replicas the latest version works, or once did.
+    pub(crate) fn working_replicas(&self, service: &Service) -> usize {
+        let newest = self.replicas.iter().map(|replica| &replica.newest);
+        newest.filter(|record| record.task.spec_version == service.spec_version && record.has_worked()).count()
+    }
+
     /// Whether the update may continue after this new task. The first must last for the monitor period, also if a probe
     /// has passed, so that a program that crashes after a moment takes only one batch. Later ones need only be up,
     /// unless they have failed, or have no probe and could still be rolled back.
@@ -140,6 +186,27 @@ impl Update {
             _ => record.monitor_left(service),
         };
         if left.is_zero() { Ok(()) } else { Err(Wait::Monitor { task: Arc::clone(task), left }) }
+    }
+}
+
+/// Whether a slot's second task may take over, or else how soon. `moved` is the older task, if it has the same version.
+/// `by_choice`: that could also stay.
+pub(crate) fn handover_proof(
+    state: &ClusterState,
+    service: &Service,
+    update: &Update,
+    newest: &Arc<Task>,
+    moved: Option<&Arc<Task>>,
+    by_choice: bool,
+    clock: &Clock,
+) -> Result<(), Option<Duration>> {
+    let record = TaskRecord::new(state, service, newest, clock);
+    match (moved.map(|moved| TaskRecord::new(state, service, moved, clock).condition), record.condition) {
+        (None, _) => update.proof(service, &record).map_err(|wait| wait.time_left()),
+        (_, ReplicaCondition::Stable) => Ok(()),
+        // A move never trades a stable task for one that is not.
+        (Some(old), ReplicaCondition::Monitored { .. }) if !by_choice && old != ReplicaCondition::Stable => Ok(()),
+        (_, new) => Err(new.stable_in()),
     }
 }
 

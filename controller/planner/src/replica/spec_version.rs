@@ -5,24 +5,25 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use roster_controller_core::state::{ClusterState, Service};
+use roster_controller_core::{
+    protocol::{FALLBACK, PAST_RUNS},
+    state::{ClusterState, Service},
+};
 use roster_model::{
     cause::StopReason,
     id::Version,
     spec::{FileMount, RestartCondition, UpdateOrder},
-    task::{Desired, Task},
+    task::{Desired, PastRuns, Task},
 };
 
-use super::update::UpdatePhase;
-use crate::{
-    clock::Clock,
-    replica::{
-        fallback,
-        history::Failures,
-        record::TaskRecord,
-        restart::{self, Restart},
-    },
+use super::{
+    fallback,
+    history::Failures,
+    record::TaskRecord,
+    restart::{self, Restart},
+    update::UpdatePhase,
 };
+use crate::clock::Clock;
 
 /// The spec version for a slot's next task. `last` is the slot's last task, if it ever had one. `phase` takes time in
 /// proportion to the service's size, and is called only if it matters.
@@ -80,7 +81,7 @@ fn after_failure(state: &ClusterState, service: &Service, last: &TaskRecord) -> 
 }
 
 /// The version before the update, if it can safely follow this task.
-pub(crate) fn fallback(state: &ClusterState, service: &Service, last: &TaskRecord) -> Option<Version> {
+pub(super) fn fallback(state: &ClusterState, service: &Service, last: &TaskRecord) -> Option<Version> {
     let version = service.rollout.earlier.as_ref()?.version;
     let is_possible = is_server(service)
         && fallback::is_safe_after(state, service, last)
@@ -111,7 +112,38 @@ pub(crate) fn can_keep_version(state: &ClusterState, service: &Service, last: &T
 }
 
 pub(crate) fn is_server(service: &Service) -> bool {
-    service.is_applied() && !service.spec.is_job() && service.spec.restart.condition != RestartCondition::Never
+    let keeps_running = service.spec.restart.condition != RestartCondition::Never || service.rollout.replaces_server;
+    service.is_applied() && !service.spec.is_job() && keeps_running
+}
+
+/// A version that has only failed is not run again while the next one is being prepared.
+pub(crate) fn runs_during_preparation(
+    state: &ClusterState,
+    service: &Service,
+    last: &Arc<Task>,
+    clock: &Clock,
+) -> bool {
+    let record = TaskRecord::new(state, service, last, clock);
+    record.has_lasted || !record.has_failed()
+}
+
+/// A job's pending run keeps its spec, even if the next run will have another, but a failed one is not retried.
+pub(crate) fn is_due_run(service: &Service, pending: &Task) -> bool {
+    service.awaits_run() && Failures::before(pending) == Failures::None
+}
+
+/// What the task that follows `last` with this version must know of the slot's history.
+pub(crate) fn past_runs(
+    state: &ClusterState,
+    service: &Service,
+    last: &Arc<Task>,
+    version: Version,
+    clock: &Clock,
+) -> PastRuns {
+    let continues = last.spec_version == version && state.controllers_support(PAST_RUNS);
+    let last = TaskRecord::new(state, service, last, clock);
+    let can_fall_back = state.controllers_support(FALLBACK) && fallback::is_safe_after(state, service, &last);
+    PastRuns { can_fall_back, ..if continues { last.past_runs(clock) } else { PastRuns::default() } }
 }
 
 /// What only an earlier spec uses can be removed while no task runs that spec, as in a stopped service.

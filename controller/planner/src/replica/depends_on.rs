@@ -11,32 +11,29 @@
 //!
 //! Only a first start checks `completed` conditions.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
     cause::{Cause, Never, StopReason, Unmet},
-    id::{ServiceId, ServiceName, Slot, Version},
+    id::{ServiceId, Slot, Version},
+    report::RolloutHold,
     spec::Condition,
     task::{Desired, Task, TaskState},
 };
 
-use super::{spec_version::next_version, update::UpdatePhase};
-use crate::{
-    clock::Clock,
-    replica::{
-        condition::ReplicaCondition,
-        desired_slots::DesiredSlots,
-        history::Failures,
-        record::{Replica, TaskRecord},
-        replacement,
-        restart::{self, Restart, sibling},
-    },
+use super::{
+    condition::ReplicaCondition,
+    desired_slots::DesiredSlots,
+    history::Failures,
+    record::{Replica, TaskRecord},
+    replacement,
+    restart::{self, Restart, sibling},
+    spec_version::next_version,
+    update::{Update, UpdatePhase, Verdict},
+    verdict::judge,
 };
+use crate::clock::Clock;
 
 /// How long a repair waits for a dependency that runs but is not up. Its probe may never pass.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
@@ -122,18 +119,6 @@ fn comes_after(service: &Service) -> impl Iterator<Item = ServiceId> {
     service.spec.depends_on.keys().chain(shared).map(|name| sibling(service, name))
 }
 
-/// The service's direct and transitive dependencies.
-pub(crate) fn transitive<'a>(state: &'a ClusterState, service: &'a Service) -> BTreeSet<&'a ServiceName> {
-    let (mut found, mut next) = (BTreeSet::new(), Vec::from_iter(service.stops_before()));
-    while let Some(name) = next.pop() {
-        let id = ServiceId::new(service.id.stack.clone(), name.clone());
-        if let Some(other) = state.services.get(&id).filter(|_| found.insert(name)) {
-            next.extend(other.stops_before());
-        }
-    }
-    found
-}
-
 /// Whether the dependencies allow a planned start of a task with this version.
 pub(crate) fn check(
     state: &ClusterState,
@@ -155,7 +140,7 @@ pub(crate) fn unmet(state: &ClusterState, service: &Service, start: Start, clock
         let wanted = |other: &&Arc<Service>| !other.removing && other.is_applied() && other.runs.is_none();
         let Some(other) = state.services.get(&sibling(service, name)).filter(wanted) else { continue };
         let condition = dependency.condition;
-        let never = match standing(state, other, condition, start, clock) {
+        let never = match standing(state, service, other, condition, start, clock) {
             ConditionStatus::Met => continue,
             ConditionStatus::Coming => None,
             ConditionStatus::Lacking(_) if !dependency.required || start == Start::Repair => continue,
@@ -166,8 +151,32 @@ pub(crate) fn unmet(state: &ClusterState, service: &Service, start: Start, clock
     unmet
 }
 
+/// Whether a first start takes the dependency in any version, because that will not be updated before it.
+fn accepts_any_version(state: &ClusterState, service: &Service, other: &Service, update: &Update) -> bool {
+    let mut preparations = other.preparations.get(&other.spec_version).into_iter().flatten();
+    let has_failed = update.verdict.is_failure() || preparations.any(|(_, failure)| failure.is_some());
+    let is_stopped = match other.hold() {
+        Some(RolloutHold::Failed) => matches!(update.verdict, Verdict::Held),
+        Some(RolloutHold::Paused(_)) => true,
+        Some(RolloutHold::Canary { .. })
+            if update.replicas.iter().any(|replica| {
+                replica.newest.task.spec_version == other.spec_version && state.is_up(&replica.newest.task)
+            }) =>
+        {
+            true
+        }
+        _ => has_failed && other.spec_version < service.spec_version,
+    };
+    let tasks = state.tasks_now(&service.id);
+    let mut held_ports = service.published.iter().filter(|(version, _)| tasks.any_runs(**version));
+    let waits_for_port = held_ports
+        .any(|(version, ports)| *version != service.spec_version && replacement::have_common_port(ports, &other.ports));
+    is_stopped || waits_for_port
+}
+
 fn standing(
     state: &ClusterState,
+    service: &Service,
     other: &Service,
     condition: Condition,
     start: Start,
@@ -177,7 +186,12 @@ fn standing(
     if again && (condition == Condition::Completed || other.stopped) {
         return ConditionStatus::Met;
     }
-    let slots = DesiredSlots::of(state, other, clock).slots();
+    let wanted = DesiredSlots::of(state, other, clock);
+    let again = again
+        || condition != Condition::Completed
+            && other.specs.len() > 1
+            && accepts_any_version(state, service, other, &judge(state, other, &wanted, clock));
+    let slots = wanted.slots();
     let mut replicas: Vec<_> = slots.iter().map(|slot| Replica::new(state, other, slot, clock)).collect();
     if again {
         replicas
@@ -222,7 +236,7 @@ fn is_on_dead_host(state: &ClusterState, other: &Service, replica: &Replica, clo
 /// Whether the replica is starting again with a spec that it has run, and nothing suggests that it will not come up.
 fn is_returning(state: &ClusterState, other: &Service, record: &TaskRecord, clock: &Clock) -> bool {
     let task = &record.task;
-    let is_stuck = record.has_lost_readiness()
+    let is_stuck = task.status.was_ready
         || record.failures == Failures::Several
         || time_to_come_up(task, clock) == Some(Duration::ZERO)
         || matches!(task.status.cause, Some(Cause::NoNode { .. } | Cause::VolumeMissing { .. }));
@@ -282,7 +296,7 @@ fn healthy(state: &ClusterState, other: &Service, replica: &Replica, again: bool
     }
     let newest = &replica.newest;
     // An optional dependency does not delay a start until a replica that has lost its readiness recovers.
-    if newest.has_lost_readiness() {
+    if newest.task.status.was_ready {
         ConditionStatus::Lacking(None)
     } else if state.is_up(&newest.task) && !state.task_spec(&newest.task).is_some_and(|spec| spec.has_own_probe()) {
         ConditionStatus::Lacking(Some(Never::NoHealthcheck))

@@ -1,0 +1,209 @@
+//! The one verdict on a service's update. The steps carry it out, and the status prints it.
+//!
+//! Agents decide when a start has failed, so a task that is merely slow is no failure here. The first row that applies
+//! decides:
+//!
+//! | the update | verdict |
+//! |---|---|
+//! | is on trial, and has failed | `RollBack` |
+//! | is held as failed | `Retry`, `AwaitPeers` or `Held`: see [`peers`] |
+//! | has failed conclusively and left no replica up, and going back is safe | `Hold` |
+//! | has used up its attempts while other services were being updated | `Hold` |
+//! | loses its failing tasks to a scale-down, or the older ones of a start-first update | `Hold` |
+//! | has failed, and its data keeps it from going back | `SecondWriter` or `MayHaveMigrated` |
+//! | has failed, and has never worked or cannot continue | `Failing` |
+//! | otherwise | `Continue` |
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use roster_controller_core::{
+    protocol::{FALLBACK, HELD_FAILURES, SAFE_UPDATES},
+    state::{ClusterState, Service},
+};
+use roster_model::{
+    cause::{Cause, StopReason},
+    node::{Availability, NodeState},
+    spec::UpdateOrder,
+    task::{Desired, Task, TaskState},
+};
+
+use super::{
+    desired_slots::DesiredSlots,
+    fallback,
+    history::Failures,
+    peers,
+    record::{Replica, TaskRecord},
+    restart::{self, Restart},
+    spec_version::{self, is_begun},
+    update::{Update, UpdatePhase, Verdict},
+};
+use crate::{clock::Clock, locality::placement};
+
+/// The records of the service's replicas, and the verdict on its update.
+pub(crate) fn judge(state: &ClusterState, service: &Service, wanted: &DesiredSlots, clock: &Clock) -> Update {
+    let update = Update::new(state, service, wanted, clock);
+    Update { verdict: Evidence { state, service, wanted, update: &update, clock }.verdict(), ..update }
+}
+
+/// Whether the service's latest spec has come up, and has not failed its update.
+pub(crate) fn has_come_up(state: &ClusterState, service: &Service, clock: &Clock) -> bool {
+    let tasks = state.tasks_of(&service.id);
+    let tasks = tasks.filter(|task| state.task_spec(task).is_some_and(|spec| **spec == service.spec.task));
+    let mut records = tasks.map(|task| TaskRecord::new(state, service, task, clock));
+    records.any(|record| record.has_started_well() || record.has_worked())
+        && !judge(state, service, &DesiredSlots::of(state, service, clock), clock).verdict.is_failure()
+}
+
+pub(crate) fn can_roll_back(state: &ClusterState, service: &Service) -> bool {
+    service.rollout.on_trial && state.second_writer_after_rollback(&service.id, &BTreeSet::new()).is_none()
+}
+
+#[derive(Clone, Copy)]
+struct Evidence<'a> {
+    state: &'a ClusterState,
+    service: &'a Service,
+    wanted: &'a DesiredSlots,
+    update: &'a Update,
+    clock: &'a Clock,
+}
+
+impl Evidence<'_> {
+    fn verdict(self) -> Verdict {
+        let Self { state, service, wanted, update, clock } = self;
+        let failure = update.failures.values().next().filter(|_| update.phase == UpdatePhase::Failed);
+        if let Some(task) = failure.filter(|_| can_roll_back(state, service)) {
+            return Verdict::RollBack(Arc::clone(task));
+        }
+        let Some(earlier) = service.rollout.earlier.as_ref().filter(|_| !service.spec.is_job()) else {
+            return Verdict::Continue;
+        };
+        if service.is_held_as_failed() {
+            return peers::verdict(state, service, update, clock);
+        }
+        if state.controllers_support(if service.spec.canary == 0 { HELD_FAILURES } else { SAFE_UPDATES })
+            && let Some(hold) = self.hold_for_fallback().or_else(|| self.hold_for_lost_tasks())
+        {
+            return hold;
+        }
+        if failure.is_none() {
+            return Verdict::Continue;
+        }
+        if service.rollout.on_trial
+            && let Some((volume, writer)) = state.second_writer_after_rollback(&service.id, &BTreeSet::new())
+        {
+            return Verdict::SecondWriter { volume: volume.clone(), writer: writer.clone() };
+        }
+        if !update.has_lasted
+            && self.is_outage()
+            && fallback::can_migrate(service, &earlier.spec.task, service.task_spec())
+        {
+            return Verdict::MayHaveMigrated;
+        }
+        // Once a version has worked, a crash is the update's problem only while it keeps the update from continuing.
+        let newest = update.replicas.iter().map(|replica| &replica.newest);
+        let updated: Vec<&TaskRecord> =
+            newest.filter(|record| record.task.spec_version == service.spec_version).collect();
+        let is_blocking =
+            updated.len() < wanted.count() as usize && updated.iter().any(|record| record.condition.is_crash_looping());
+        if is_blocking || update.working_replicas(service) == 0 { Verdict::Failing } else { Verdict::Continue }
+    }
+
+    fn is_outage(self) -> bool {
+        !self.update.replicas.iter().any(|replica| replica.condition().is_up())
+    }
+
+    fn hold_for_fallback(self) -> Option<Verdict> {
+        let Self { state, service, update, clock, .. } = self;
+        let failing = update.replicas.iter().filter(|replica| replica.failure.is_some());
+        if update.phase != UpdatePhase::Failed
+            || update.has_lasted
+            || !state.controllers_support(FALLBACK)
+            || failing.clone().any(|replica| spec_version::fallback(state, service, &replica.newest).is_none())
+        {
+            return None;
+        }
+        let failed = failing.filter_map(|replica| self.conclusive_failure(replica)).min_by_key(|failed| failed.age)?;
+        // While other replicas serve, the restart policy does the retrying.
+        let needs_retry = self.is_last(&failed.task) && service.update_policy().order == UpdateOrder::StopFirst;
+        if !self.is_outage() && !needs_retry {
+            return None;
+        }
+        let awaited_peers = peers::awaited(state, service, &failed, clock);
+        (self.is_outage() || !awaited_peers.is_empty())
+            .then(|| Verdict::Hold { failure: Some(restart::original(&failed.task)), awaited_peers })
+    }
+
+    /// The replica's last failure, if it justifies going back. One exit may be an accident, so it takes a second unless
+    /// none follows. The next attempt may already be waiting or starting, if another replica was up until now.
+    fn conclusive_failure(self, replica: &Replica) -> Option<TaskRecord> {
+        let failed = TaskRecord::new(self.state, self.service, replica.failure.as_ref()?, self.clock);
+        let (newest, status) = (&replica.newest.task, &failed.task.status);
+        let (has_exited, was_unhealthy) =
+            (status.state.is_terminal(), matches!(status.cause, Some(Cause::Unhealthy { .. })));
+        // A database may be recovering, so its agent decides when to stop it.
+        let has_data = self.service.has_image_volumes || self.service.spec.task.has_writable_data();
+        let may_be_recovering = has_data && newest.status.state == TaskState::Running && (has_exited || was_unhealthy);
+        let is_first_exit = has_exited && !was_unhealthy && failed.failures == Failures::None;
+        (newest.desired == Desired::Run && !may_be_recovering && (!is_first_exit || self.is_last(newest)))
+            .then_some(failed)
+    }
+
+    /// Whether the task has terminated, and is not restarted.
+    fn is_last(self, task: &Task) -> bool {
+        let restart = restart::decide(self.state, self.service, task, task.spec_version, self.clock);
+        task.status.state.is_terminal() && matches!(restart, Restart::Finished | Restart::GiveUp { .. })
+    }
+
+    /// Without its failing tasks, an update would take the next replica. With start-first, they are in the way of an older
+    /// task that must restart.
+    fn hold_for_lost_tasks(self) -> Option<Verdict> {
+        let Self { state, service, wanted, update, clock } = self;
+        let surplus: Vec<_> = state.slots_of(&service.id).filter(|slot| !wanted.contains(slot)).cloned().collect();
+        let surplus = Replica::all(state, service, &surplus, clock);
+        if let Some(replica) = self.untolerated_failures(&surplus).first()
+            && update.phase != UpdatePhase::Failed
+            && update.replicas.iter().any(|replica| !is_begun(state, service, &replica.newest.task))
+        {
+            // An older controller would not store the cause, and its state would diverge.
+            let failure = replica.failure.as_deref().filter(|_| state.controllers_support(FALLBACK));
+            return Some(Verdict::Hold { failure: failure.map(restart::original), awaited_peers: BTreeSet::new() });
+        }
+        let must_restart_earlier = service.update_policy().order == UpdateOrder::StartFirst
+            && self
+                .untolerated_failures(&update.replicas)
+                .into_iter()
+                .any(|replica| self.has_lost_earlier_task(replica));
+        must_restart_earlier.then(|| Verdict::Hold { failure: None, awaited_peers: BTreeSet::new() })
+    }
+
+    /// The replicas in which the latest spec has only failed, if they are more than the update tolerates.
+    fn untolerated_failures(self, replicas: &[Replica]) -> Vec<&Replica> {
+        let mut failing: Vec<&Replica> = replicas.iter().filter(|replica| replica.failure.is_some()).collect();
+        failing.retain(|Replica { newest, .. }| {
+            newest.task.desired == Desired::Run && !newest.task.past.was_broken && !newest.has_worked()
+        });
+        let count = failing.len().try_into().unwrap_or(u32::MAX);
+        if self.service.update_policy().tolerates(count, self.wanted.count()) { Vec::new() } else { failing }
+    }
+
+    /// Whether the replica's last task that worked with another spec cannot stay, although the update has not stopped it.
+    fn has_lost_earlier_task(self, replica: &Replica) -> bool {
+        let Self { state, service, clock, .. } = self;
+        for task in state.tasks_in(&service.id, replica.slot()).rev() {
+            let is_earlier = state.task_spec(task).is_some_and(|spec| **spec != service.spec.task);
+            if is_earlier && TaskRecord::new(state, service, task, clock).has_worked() {
+                return task.desired != Desired::Stop(StopReason::Updated) && !can_stay(state, service, task);
+            }
+        }
+        false
+    }
+}
+
+fn can_stay(state: &ClusterState, service: &Service, task: &Task) -> bool {
+    let Some(node) = task.node.as_ref().and_then(|node| state.nodes.get(node)) else { return false };
+    task.desired == Desired::Run
+        && !task.status.state.is_terminal()
+        && node.state == NodeState::Ready
+        && node.current_availability() != Availability::Drain
+        && placement::allows(state, service, node)
+}

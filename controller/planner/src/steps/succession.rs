@@ -1,0 +1,132 @@
+//! Replicas whose replacements are in other slots: after a change of `mode`, or a rename that keeps a published port.
+//!
+//! They serve until the new replicas have proved to work, and stop earlier only to make room for those, one at a time.
+//! If old and new cannot run together, all stop once the new spec is prepared.
+
+use std::sync::Arc;
+
+use roster_controller_core::state::{ClusterState, Service, command::Change};
+use roster_model::{
+    cause::StopReason,
+    id::Slot,
+    node::Availability,
+    spec::{Mode, NetworkMode, TaskSpec},
+    task::{Desired, Task},
+};
+
+use super::removal;
+use crate::{
+    draft::Draft,
+    replica::{condition::ReplicaCondition, desired_slots::DesiredSlots, replacement, verdict::judge},
+    wait::Wait,
+};
+
+/// What a change of `mode` waits for before it touches any replica.
+pub(crate) fn check_prepared(draft: &mut Draft, service: &Service) -> Result<(), Wait> {
+    let state = &draft.state;
+    if service.removing || !state.slots_of(&service.id).all(|slot| has_other_mode(service, slot)) {
+        return Ok(());
+    }
+    let serving = state.tasks_of(&service.id).find(|task| is_serving(state, task)).cloned();
+    match serving {
+        Some(task) if !service.spec.is_job() => draft.prepare_successor(service, &task),
+        _ => Ok(()),
+    }
+}
+
+/// Whether this step decides when the surplus task stops.
+pub(crate) fn keeps(state: &ClusterState, service: &Service, task: &Task) -> bool {
+    let Some(successor) = successor(state, service) else { return false };
+    let can_overlap = |spec: &TaskSpec| {
+        !replacement::is_alone(spec) && !spec.has_writable_data() && spec.network != NetworkMode::Host
+    };
+    (service.removing || has_other_mode(service, &task.slot))
+        && is_serving(state, task)
+        && successor.update_policy().parallelism > 0
+        && !successor.spec.is_job()
+        && can_overlap(successor.task_spec())
+        && state.task_spec(task).is_some_and(|spec| can_overlap(spec))
+}
+
+pub(crate) fn reconcile(draft: &mut Draft, service: &Service) {
+    let reason = if service.removing { StopReason::Removed } else { StopReason::ScaledDown };
+    match decide(draft, service) {
+        Ok(tasks) => {
+            for task in tasks {
+                if !draft.full() {
+                    draft.push(Change::StopTask { task: task.id.clone(), reason: reason.clone() });
+                }
+            }
+        }
+        Err(wait) => draft.wake_after(&wait),
+    }
+}
+
+/// The tasks that may stop now. Adds no change to the draft.
+pub(crate) fn decide(draft: &mut Draft, service: &Service) -> Result<Vec<Arc<Task>>, Wait> {
+    let Some(successor) = successor(&draft.state, service).cloned() else { return Ok(Vec::new()) };
+    check_prepared(draft, service)?;
+    removal::check(draft, service)?;
+    let (state, clock) = (&draft.state, &draft.clock);
+    let mut old: Vec<Arc<Task>> =
+        state.tasks_of(&service.id).filter(|task| keeps(state, service, task)).cloned().collect();
+    if old.is_empty() {
+        return Ok(old);
+    }
+    let (update, mut unplaced) = (judge(state, &successor, &DesiredSlots::of(state, &successor, clock), clock), None);
+    for record in update.replicas.iter().map(|replica| &replica.current) {
+        match record.condition {
+            ReplicaCondition::Completed | ReplicaCondition::Lost => {}
+            ReplicaCondition::Unplaced => unplaced = Some(&record.task),
+            // Its dependency may need the volume of a pruned service, which stops only after this one.
+            ReplicaCondition::Starting if service.removing && record.task.node.is_none() => {
+                unplaced = Some(&record.task)
+            }
+            _ => update.proof(&successor, record)?,
+        }
+    }
+    let Some(unplaced) = unplaced else { return Ok(old) };
+    if let Some(stopping) =
+        state.tasks_of(&service.id).find(|task| task.desired != Desired::Run && !task.status.state.is_terminal())
+    {
+        return Err(Wait::Stop(Arc::clone(stopping)));
+    }
+    // A node's port is free only when all replicas have left it.
+    old.sort_by(|a, b| a.node.cmp(&b.node));
+    let others_serve = update.replicas.iter().any(|replica| replica.condition().is_up());
+    if !service.removing && !others_serve && old.len() == 1 {
+        // The last one stops only if that makes room.
+        let slot = match (&unplaced.slot, &old[0].node) {
+            (Slot::Node(_), Some(node)) => Slot::Node(node.clone()),
+            (slot, _) => slot.clone(),
+        };
+        let (mut hosts, task) = (draft.projected_hosts(service), Arc::new(Task { slot, ..Task::clone(&old[0]) }));
+        draft.prepare(&mut hosts, service, &task, service.spec_version, false)?;
+    }
+    old.truncate(1);
+    Ok(old)
+}
+
+/// The service whose replicas take over, which after a change of `mode` is the service itself.
+fn successor<'a>(state: &'a ClusterState, service: &Service) -> Option<&'a Arc<Service>> {
+    if service.removing {
+        let mut successors = service.successors.iter().filter_map(|id| state.services.get(id));
+        return successors.find(|next| {
+            !next.removing && !next.stopped && replacement::have_common_port(&next.ports, &service.ports)
+        });
+    }
+    // Slots are sorted by kind.
+    let mut ends = state.slots_of(&service.id).take(1).chain(state.slots_of(&service.id).next_back());
+    state.services.get(&service.id).filter(|_| ends.any(|slot| has_other_mode(service, slot)))
+}
+
+fn has_other_mode(service: &Service, slot: &Slot) -> bool {
+    matches!(slot, Slot::Node(_)) != (service.spec.mode == Mode::Global)
+}
+
+fn is_serving(state: &ClusterState, task: &Task) -> bool {
+    let node = task.node.as_ref().and_then(|node| state.nodes.get(node));
+    task.desired == Desired::Run
+        && state.is_up(task)
+        && node.is_some_and(|node| node.current_availability() != Availability::Drain)
+}
