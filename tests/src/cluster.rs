@@ -135,7 +135,7 @@ impl Cluster {
         Self::empty().up()
     }
 
-    /// Starts a cluster with the data of one daemon, `agent` or `controller`, on a file system of that size.
+    /// Starts a cluster with one of its paths, such as `agent` or `controller`, on a file system of that size.
     pub fn start_on_a_small_disk(directory: &'static str, size: &str) -> Self {
         let disk = SmallDisk::new(directory, size).expect("root may mount");
         let mut cluster = Self::empty();

@@ -364,3 +364,20 @@ fn loads_of_one_tag_do_not_fill_the_disk_and_leave_the_rollback_target() {
     builder.down();
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_daemon_works_without_space_for_its_log() {
+    for log in ["roster-controller.log", "roster-agent.log"] {
+        let mut cluster = Cluster::start_on_a_small_disk(log, "1m");
+        cluster.kill_agent();
+        cluster.kill_controller();
+        fs::write(cluster.path(log), "").expect("the log is writable");
+        cluster.fill();
+        cluster.start_controller();
+        cluster.start_agent();
+        cluster.apply(&format!("name: shop\nservices:\n{}", service("web", "exec sleep 1000")));
+        assert_eq!(fs::read_to_string(cluster.path(log)).expect("the log exists"), "");
+        cluster.down();
+    }
+}
