@@ -7,6 +7,7 @@ mod actions;
 mod application;
 mod commands;
 mod faults;
+mod histories;
 mod hypervisor;
 mod observer;
 

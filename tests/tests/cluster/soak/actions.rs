@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::{
     application::{Behavior, REPLICAS, write_project},
     commands::{TIMEOUT, attempt, list, remove_stacks, retry, stacks, until_listed, until_service},
-    faults,
+    faults, histories,
     hypervisor::{self, Absence},
     observer::{Observer, in_background, served_slot},
 };
@@ -217,23 +217,30 @@ impl<'a> Soak<'a> {
 
     fn inject_faults(&mut self) {
         let cluster = self.cluster;
-        let acknowledged = faults::apply_stacks_during(cluster, || {
-            for _ in 0..FAULT_ROUNDS {
-                let host = self.random_host();
-                // Without a command, the next fault begins before the cluster has recovered from the last.
-                match self.rng.roll(3) {
-                    0 => _ = attempt(cluster, &["volume", "move", VOLUME, "--to", host, "--detach", KEEP_OLD]),
-                    1 => _ = self.start_update(Behavior::Working),
-                    _ => {}
-                }
-                faults::inject_and_repair(cluster, &mut self.rng);
-            }
+        let mut acknowledged = Vec::new();
+        // A copy of the generator, so that a seed's faults do not depend on the histories.
+        histories::run_during(cluster, self.rng.clone().another(), || {
+            acknowledged = faults::apply_stacks_during(cluster, || self.run_fault_rounds());
         });
         self.verify();
         let stacks = stacks(cluster);
         let lost: Vec<_> = acknowledged.iter().filter(|stack| !stacks.contains(*stack)).collect();
         assert!(lost.is_empty(), "acknowledged applies were lost: {lost:?}");
         remove_stacks(cluster, faults::STACK_PREFIX);
+    }
+
+    fn run_fault_rounds(&mut self) {
+        let cluster = self.cluster;
+        for _ in 0..FAULT_ROUNDS {
+            let host = self.random_host();
+            // Without a command, the next fault begins before the cluster has recovered from the last.
+            match self.rng.roll(3) {
+                0 => _ = attempt(cluster, &["volume", "move", VOLUME, "--to", host, "--detach", KEEP_OLD]),
+                1 => _ = self.start_update(Behavior::Working),
+                _ => {}
+            }
+            faults::inject_and_repair(cluster, &mut self.rng);
+        }
     }
 
     /// The state must not be `ok` before all replicas serve the new version.
