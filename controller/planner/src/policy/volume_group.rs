@@ -19,7 +19,7 @@ use super::budget::{Budget, Disruption};
 use crate::{
     clock::Clock,
     locality::members,
-    replica::{depends_on, restart},
+    replica::{depends_on, desired_slots::DesiredSlots, restart, verdict::judge},
     scheduler::{Hosts, Requirements},
     wait::Wait,
 };
@@ -185,8 +185,19 @@ impl<'a> VolumeGroup<'a> {
         self.tasks().find(|task| self.state.services.get(&task.service).is_some_and(|it| runs_once(it, task)))
     }
 
-    /// What the disruption budgets of the group's services wait for before its replicas may stop.
+    /// What the group's replicas wait for before they may stop: the end of a migration, and their disruption budgets.
     pub fn waits_for(&self, clock: &Clock) -> Option<String> {
+        for Member { service, slot, .. } in &self.members {
+            if !self.state.newest_task(&service.id, slot).is_some_and(|task| service.is_update_by(task)) {
+                continue;
+            }
+            let update = judge(self.state, service, &DesiredSlots::of(self.state, service, clock), clock);
+            if let Some(replica) = update.replicas.iter().find(|replica| replica.slot() == slot)
+                && replica.may_be_migrating(self.state, service)
+            {
+                return Some(format!("{} to be up, because it may be migrating its data", replica.newest.task.name()));
+            }
+        }
         let serving = self
             .tasks()
             .filter(|task| self.state.is_up(task))

@@ -78,6 +78,18 @@ impl Replica {
         self.serving.condition
     }
 
+    /// Whether it runs a server's new version, which has neither come up nor used up its start allowance.
+    pub(crate) fn may_be_migrating(&self, state: &ClusterState, service: &Service) -> bool {
+        let task = &self.newest.task;
+        self.failure.is_none()
+            && task.status.state == TaskState::Running
+            && !task.paused
+            && self.newest.condition != ReplicaCondition::Lost
+            && service.is_update_by(task)
+            && !service.spec.is_job()
+            && !state.runs_to_completion(&service.id)
+    }
+
     /// Whether its newest task is starting for the first time while an older one runs.
     pub(crate) fn is_handing_over(&self) -> bool {
         let status = &self.newest.task.status;

@@ -7,19 +7,12 @@ use roster_model::{
     collect::CollectBTree,
     id::{ServiceName, StackName},
     service_state::{Assessment, Problem},
-    task::TaskState,
 };
 
 use crate::{
     clock::Clock,
     locality::placement,
-    replica::{
-        condition::ReplicaCondition,
-        desired_slots::DesiredSlots,
-        record::{Replica, TaskRecord},
-        update::Update,
-        verdict,
-    },
+    replica::{condition::ReplicaCondition, desired_slots::DesiredSlots, record::TaskRecord, update::Update, verdict},
     wait::Wait,
 };
 
@@ -49,16 +42,7 @@ pub(crate) fn assess(
         assessment.problem = Some(Problem::UpdateFailed);
     }
     assessment.awaits_retry = update.verdict.awaits_retry();
-    assessment.is_starting = update.replicas.iter().any(|Replica { newest, failure, .. }| {
-        let task = &newest.task;
-        failure.is_none()
-            && task.status.state == TaskState::Running
-            && !task.paused
-            && newest.condition != ReplicaCondition::Lost
-            && !state.runs_to_completion(&service.id)
-            && !service.spec.is_job()
-            && service.is_update_by(task)
-    });
+    assessment.is_starting = update.replicas.iter().any(|replica| replica.may_be_migrating(state, service));
     assessment
 }
 

@@ -257,6 +257,20 @@ fn a_volume_move_waits_for_the_replica_of_the_previous_move() {
 }
 
 #[test]
+fn a_volume_move_does_not_interrupt_a_migration() {
+    let (mut simulation, volume) = (Simulation::new(), "data".parse().unwrap());
+    repair(&mut simulation);
+    let owner = simulation.hosts.data[&volume].clone();
+    perform(&mut simulation, Action::Apply { service: "db", app: App::Migrates, policy: Policy::Default });
+    simulation.run(20);
+    perform(&mut simulation, Action::Volume("data", VolumeAction::Move));
+    simulation.run(400);
+    assert_ne!(simulation.hosts.data[&volume], owner);
+    let runs = simulation.hosts.containers.iter().filter(|container| container.app == App::Migrates);
+    assert_eq!(runs.map(|run| run.has_answered).collect::<Vec<_>>(), [true, true]);
+}
+
+#[test]
 fn a_cold_start_does_not_put_an_update_on_hold() {
     let mut simulation = Simulation::new();
     repair(&mut simulation);
