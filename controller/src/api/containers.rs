@@ -47,6 +47,7 @@ impl Containers for Api {
             let (service, change) = (task.service.clone(), ContainerChange::KeepStopped);
             self.cluster.change(Command::ChangeContainer { service, change }).await?;
         }
+        kill::mark_signaled(&self.cluster, &tasks, &signal).await?;
         let response = kill::kill(&self.broker, &tasks, signal.clone()).await?;
         kill::record(&self.cluster, requester, &response.tasks, signal).await;
         Ok(Response::new(response))

@@ -1,9 +1,10 @@
 //! A correct file converges, as the clients of its services see it.
 
+use nix::sys::signal::Signal;
 use roster_tests::{
     clients::{self, ExternalClients},
     drive::{Output, Rctl},
-    lab::{cluster::TestCluster, is_alive},
+    lab::{Daemon, cluster::TestCluster, is_alive},
     wait,
 };
 use serde_json::{Value, json};
@@ -90,6 +91,33 @@ fn an_unchanged_file_repairs_servers_and_their_migration_but_runs_no_other_job()
     let runs = ["migrate", "seed"].map(|job| cluster.json(&["ps", "-a", job, "-o", "json"]).len());
     assert_eq!(runs, [2, 1]);
     cluster.ok(&["rm", "--volumes", "shop/"]);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_unchanged_file_repairs_servers_after_an_interrupted_kill() {
+    let cluster = TestCluster::up(2, 1);
+    let command = "trap 'exit 0' TERM; serve & wait $$!";
+    let file = shop(
+        json!({"web": {"command": command, "ports": ["8080:8080"], "restart": "no", "deploy": {"mode": "global"}}}),
+    );
+    let until_state_on_h1 = |state: &str| {
+        wait::until(&format!("a task on h1 to be {state}"), || {
+            let tasks = cluster.json(&["ps", "-a", "-o", "json"]);
+            if tasks.iter().any(|task| task["node"] == "h1" && task["state"] == state) { Ok(()) } else { Err(tasks) }
+        });
+    };
+    apply(&cluster, &file, "--timeout=60s", 0);
+    cluster.signal("h2", Daemon::Agent, Signal::SIGSTOP);
+    let mut kill = cluster.rctl_command(&["kill", "-s", "TERM", "web"]).spawn().unwrap();
+    until_state_on_h1("Complete");
+    kill.kill().unwrap();
+    kill.wait().unwrap();
+    apply(&cluster, &file, "--detach", 0);
+    until_state_on_h1("Running");
+    cluster.signal("h2", Daemon::Agent, Signal::SIGCONT);
+    wait::until("an answer", || get(&cluster, 8080, "/"));
     cluster.down();
 }
 

@@ -143,6 +143,7 @@ impl ClusterState {
             | Command::PutGrant { .. }
             | Command::ConfirmGrant { .. }
             | Command::NoteSignal { .. }
+            | Command::MarkSignaled { .. }
             | Command::NoteImagePrune { .. }
             | Command::ReadmitNode { .. }
             | Command::PutUser { .. }
@@ -340,6 +341,10 @@ impl<'a> Edit<'a> {
             }
             Command::NoteSignal { tasks, signal } => {
                 self.note_signal(tasks, signal);
+                Ok(())
+            }
+            Command::MarkSignaled { tasks } => {
+                self.mark_signaled(tasks);
                 Ok(())
             }
             Command::ConfirmGrant { holder, serial } => {

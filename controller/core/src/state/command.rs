@@ -449,6 +449,10 @@ pub enum Command {
         tasks: BTreeSet<TaskId>,
         signal: String,
     },
+    /// A user is about to send these tasks a signal to terminate: see `TaskStatus::was_signaled`.
+    MarkSignaled {
+        tasks: BTreeSet<TaskId>,
+    },
 }
 
 /// What the leader has found out, mostly from the nodes' disks. Entries for objects that no longer exist are ignored.

@@ -145,10 +145,7 @@ impl Stage {
                     found,
                 });
             }
-            ("signal", [slot]) => self.command(Command::NoteSignal {
-                tasks: [self.current(slot).id.clone()].into(),
-                signal: "TERM".to_owned(),
-            }),
+            ("signal", [slot]) => self.command(Command::MarkSignaled { tasks: [self.current(slot).id.clone()].into() }),
             ("prune", names) => self.prune(names),
             ("rename", [old, new, options @ ..]) => self.rename(old, new, options),
             ("shutdown", [name, slots @ ..]) => {

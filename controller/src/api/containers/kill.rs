@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use roster_controller_core::{protocol::SIGNAL_EVENTS, state::command::Command};
+use roster_controller_core::{
+    protocol::{CONVERGENCE, SIGNAL_EVENTS},
+    state::command::Command,
+};
 use roster_model::{collect::CollectBTree, task::Task};
 use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
 use roster_util::error::chain;
@@ -20,6 +23,18 @@ const MAX_SIGNAL: usize = 32;
 
 pub(super) fn is_sigkill(signal: &str) -> bool {
     ["", KILL, "KILL", "9"].iter().any(|name| name.eq_ignore_ascii_case(signal))
+}
+
+/// Stores that exit code 0 is no completion. This precedes the signal, because the request may be cancelled, or the
+/// leader may change, while it waits for a slow node.
+pub(super) async fn mark_signaled(cluster: &Cluster, tasks: &[Arc<Task>], signal: &str) -> Result<(), Status> {
+    let terminates =
+        matches!(signal.to_uppercase().trim_start_matches("SIG"), "TERM" | "15" | "INT" | "2" | "QUIT" | "3");
+    let tasks = tasks.iter().filter(|task| task.container.is_none()).map(|task| task.id.clone()).collect_set();
+    if terminates && !tasks.is_empty() && cluster.read().controllers_support(CONVERGENCE) {
+        cluster.change(Command::MarkSignaled { tasks }).await?;
+    }
+    Ok(())
 }
 
 /// Signals every reachable container, even if others fail. Returns an error only if no node responded.

@@ -10,10 +10,7 @@ use roster_model::{
 };
 
 use super::Edit;
-use crate::{
-    protocol::CONVERGENCE,
-    state::{Runs, Service, command::Refusal},
-};
+use crate::state::{Runs, Service, command::Refusal};
 
 impl Edit<'_> {
     pub(super) fn note_signal(&mut self, tasks: &BTreeSet<TaskId>, signal: &str) {
@@ -21,13 +18,16 @@ impl Edit<'_> {
             let Some(task) = self.state.tasks.get(id).cloned() else { continue };
             self.changed = true;
             self.emit_task(Action::Warn, &task, || format!("{} got the signal {signal}", task.name()));
-            let terminates =
-                matches!(signal.to_uppercase().trim_start_matches("SIG"), "TERM" | "15" | "INT" | "2" | "QUIT" | "3");
-            if terminates && task.container.is_none() && self.state.controllers_support(CONVERGENCE) {
-                let mut next = Task::clone(&task);
-                next.status.was_signaled = true;
-                self.put_task(next);
-            }
+        }
+    }
+
+    pub(super) fn mark_signaled(&mut self, tasks: &BTreeSet<TaskId>) {
+        for id in tasks {
+            // A task that has completed meanwhile gets no signal.
+            let Some(task) = self.state.tasks.get(id).filter(|task| !task.status.state.is_terminal()) else { continue };
+            let mut next = Task::clone(task);
+            next.status.was_signaled = true;
+            self.put_task(next);
         }
     }
 
