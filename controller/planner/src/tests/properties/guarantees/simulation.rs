@@ -57,7 +57,9 @@ impl Simulation {
             let wake = self.world.think().next_wake.map(|at| at.since(self.world.now).as_secs().max(1));
             let changes = self.hosts.containers.iter().filter_map(Container::seconds_to_next_change);
             let downloads = self.hosts.downloads.values().copied().filter(|left| *left > 0);
-            let step = changes.chain(wake).chain(downloads).fold(seconds, u64::min);
+            // The leader polls what a volume move waits for, so the planner requests no wake-up for it.
+            let move_poll = self.world.state.volume_moves.values().any(|moved| moved.is_active()).then_some(30);
+            let step = changes.chain(wake).chain(downloads).chain(move_poll).fold(seconds, u64::min);
             self.world.advance(Duration::from_secs(step));
             self.hosts.running().for_each(|container| container.advance(step));
             self.hosts.downloads.values_mut().for_each(|left| *left = left.saturating_sub(step));
