@@ -33,7 +33,7 @@ const NOTE_DELAY: Duration = Duration::from_secs(3);
 /// After this time, the wait for a new version is explained, and again whenever it has doubled.
 const SLOW_START: Duration = Duration::from_secs(15);
 /// A start extends the default timeout by at most this much, because agents before 0.6.0 do not end every start.
-const LONGEST_START: Duration = Duration::from_secs(3600);
+const MAX_START_WAIT: Duration = Duration::from_secs(3600);
 
 pub(super) struct Observer {
     /// The version of the change that the command waits for.
@@ -114,7 +114,7 @@ impl Observer {
         }
         let is_starting = seen.services.iter().any(|view| view.assessment.is_starting);
         if let Some(timeout) = self.sliding_timeout
-            && (has_progressed || is_starting && state.last_progress.elapsed() < LONGEST_START)
+            && (has_progressed || is_starting && state.last_progress.elapsed() < MAX_START_WAIT)
         {
             state.deadline = Some(Instant::now() + timeout);
         }
