@@ -72,8 +72,10 @@ impl Quorum {
 
     fn add_peer(&mut self, peer: &Service, record: &TaskRecord) {
         let (task, condition) = (Arc::clone(&record.task), record.condition);
-        let is_replaced = condition == ReplicaCondition::Stopping
-            || condition == ReplicaCondition::Starting && task.replaces.is_some();
+        // A task that a reboot has ended counts like its replacement, which this pass may not have created yet.
+        let is_restarting = task.replaces.is_some() || task.status.state.is_terminal();
+        let is_replaced =
+            condition == ReplicaCondition::Stopping || condition == ReplicaCondition::Starting && is_restarting;
         if condition.is_up() {
             // It may still be rejoining the others.
             if task.replaces.is_some() && (!record.has_lasted || condition != ReplicaCondition::Stable) {

@@ -171,6 +171,26 @@ fn the_guarantees_hold_when_a_fallback_fits_only_one_node() {
 }
 
 #[test]
+fn the_guarantees_hold_when_a_member_reboots_during_the_update_of_another() {
+    let update = Action::Apply { service: "db", app: App::NeverStarts, policy: Policy::TwoAtOnce };
+    for node in NODES {
+        play(&[(Action::Node(node, NodeAction::PowerOff), 0), (update, 0)]);
+    }
+}
+
+#[test]
+fn the_guarantees_hold_when_a_volume_move_waits_for_a_failing_member() {
+    let apply = |service, app| Action::Apply { service, app, policy: Policy::Default };
+    let move_volume = |volume| (Action::Volume(volume, VolumeAction::Move), 0);
+    play(&[(apply("shard", App::NeverStarts), 0), move_volume("data"), (apply("web", App::Works), 20)]);
+    play(&[
+        (Action::Service("db", ServiceAction::Break), 0),
+        (Action::Replica("db", 0, ReplicaAction::Kill), 0),
+        move_volume("shard-1"),
+    ]);
+}
+
+#[test]
 fn a_single_replica_serves_again_after_each_failed_update() {
     for app in [App::NeverStarts, App::ExitsAtOnce, App::NeverListens, App::NeverHealthy] {
         let mut simulation = Simulation::new();
