@@ -94,6 +94,8 @@ pub(super) enum ServiceAction {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ReplicaAction {
     Kill,
+    /// A user sends SIGTERM, and a server exits with code 0.
+    Terminate,
     /// Its agent restarts it, and reports that when the leader is back.
     KillWithoutLeader,
     Restart,
@@ -157,7 +159,7 @@ pub(super) fn action() -> impl Strategy<Value = Action> {
         3 => select(&[S::Restart, S::Stop, S::Start, S::Remove, S::Rebalance, S::RunOnce, S::Break, S::Break][..]),
     ];
     let for_replica =
-        select(&[R::Kill, R::Kill, R::KillWithoutLeader, R::Restart, R::PauseBriefly, R::ToggleReadiness][..]);
+        select(&[R::Kill, R::Terminate, R::KillWithoutLeader, R::Restart, R::PauseBriefly, R::ToggleReadiness][..]);
     let for_node = prop_oneof![
         select(&[Availability::Drain, Availability::Drain, Availability::Active, Availability::Pause][..])
             .prop_map(N::Set),
@@ -390,6 +392,13 @@ fn on_replica(
     let tasks = || [container.task.clone()].into();
     match action {
         ReplicaAction::Kill => container.exit = Some((TaskState::Failed, Cause::Signaled { signal: 9 })),
+        ReplicaAction::Terminate => {
+            world.apply(Command::MarkSignaled { tasks: tasks() });
+            container.exit = Some(match container.is_job {
+                true => (TaskState::Failed, Cause::Signaled { signal: 15 }),
+                false => (TaskState::Complete, Cause::Exited { code: 0 }),
+            });
+        }
         ReplicaAction::KillWithoutLeader if container.stop.is_some() => {}
         ReplicaAction::KillWithoutLeader => {
             let count = container.local_restarts.as_ref().map_or(1, |it| it.count + 1);
