@@ -22,7 +22,7 @@ use crate::{
         condition::ReplicaCondition,
         desired_slots::DesiredSlots,
         peers,
-        record::{Replica, TaskRecord},
+        record::{Replica, Success, TaskRecord},
         verdict::judge,
     },
     wait::Wait,
@@ -78,11 +78,11 @@ impl Quorum {
             condition == ReplicaCondition::Stopping || condition == ReplicaCondition::Starting && is_restarting;
         if condition.is_up() {
             // It may still be rejoining the others.
-            if task.replaces.is_some() && (!record.has_lasted || condition != ReplicaCondition::Stable) {
+            if task.replaces.is_some() && (record.success < Success::Lasted || condition != ReplicaCondition::Stable) {
                 let left = condition.stable_in().unwrap_or(record.monitor_left(peer));
                 self.replacements.push(Wait::KeepRunning { left, task });
             }
-        } else if is_replaced || !record.has_lasted && peer.rollout.earlier.is_some() {
+        } else if is_replaced || record.success < Success::Lasted && peer.rollout.earlier.is_some() {
             self.replacements.push(Wait::Up(task));
         } else {
             self.failing = Some(task);

@@ -9,7 +9,7 @@ use roster_model::{
 
 use super::{
     history::{self, Exit},
-    record::TaskRecord,
+    record::{Success, TaskRecord},
 };
 
 /// Whether the earlier version may follow this task. The slot's next task stores the result, because the tasks that it
@@ -21,12 +21,12 @@ pub(super) fn is_safe_after(state: &ClusterState, service: &Service, last: &Task
         return false;
     }
     if **spec == earlier.spec.task {
-        let has_worked = last.has_lasted || last.has_started_well();
-        return task.status.state != TaskState::Complete && (has_worked || task.past.can_fall_back);
+        return task.status.state != TaskState::Complete
+            && (last.success >= Success::CameUp || task.past.can_fall_back);
     }
     // After a reboot, the clocks may not show how long the task has run.
     let was_interrupted = history::exit(task) == Some(Exit::Interrupted) || task.status.state == TaskState::Orphaned;
-    let may_have_lasted = last.has_lasted || was_interrupted && task.status.started.is_some();
+    let may_have_lasted = last.success == Success::Lasted || was_interrupted && task.status.started.is_some();
     task.past.can_fall_back && !may_have_lasted && !may_have_migrated(service, &earlier.spec.task, spec, task)
 }
 

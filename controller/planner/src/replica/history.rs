@@ -69,7 +69,7 @@ fn has_crashed(state: &ClusterState, service: &Service, task: &Task, clock: &Clo
 }
 
 /// How long the task has been or was up, if at all.
-fn uptime(task: &Task, clock: &Clock) -> Option<Duration> {
+pub(super) fn uptime(task: &Task, clock: &Clock) -> Option<Duration> {
     if task.status.has_come_up() { Some(clock.since_transition(task)) } else { clock.up_for(task) }
 }
 

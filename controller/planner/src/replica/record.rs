@@ -39,10 +39,47 @@ pub(crate) struct TaskRecord {
     pub(super) failures: Failures,
     /// The time since it came up or, if it has not, since it entered its state.
     pub(crate) age: Duration,
-    /// Its spec version has been up in its slot for the monitor period, now or earlier.
-    pub(crate) has_lasted: bool,
+    pub(crate) success: Success,
     /// It is the last of several failures in a row, or follows them and has not recovered.
     pub(super) is_broken: bool,
+}
+
+/// The best that a task's spec version has done in its slot, now or earlier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Success {
+    None,
+    /// It came up at the first attempt. No more is known of a task if the next apply follows within the monitor period.
+    CameUp,
+    /// Its probe passes, or it has completed.
+    Confirmed,
+    /// It has been up for the monitor period.
+    Lasted,
+}
+
+impl Success {
+    fn new(service: &Service, task: &Task, condition: ReplicaCondition, clock: &Clock) -> Self {
+        let status = &task.status;
+        let mut uptime = history::uptime(task, clock);
+        if let Some(limit) = clock.uptime_before_loss(task) {
+            uptime = uptime.min(Some(limit));
+        }
+        // A task keeps its predecessor until it comes up.
+        let has_taken_over = task.predecessor.is_none();
+        let was_stopped_while_up = has_taken_over
+            && status.state == TaskState::Shutdown
+            && status.started.is_some()
+            && !matches!(status.health, Health::Starting | Health::Unhealthy);
+        if task.past.was_stable || status.was_ready || has_taken_over && uptime >= Some(service.update_policy().monitor)
+        {
+            Self::Lasted
+        } else if matches!(condition, ReplicaCondition::Stable | ReplicaCondition::Completed) {
+            Self::Confirmed
+        } else if task.attempt == 0 && (status.has_come_up() || was_stopped_while_up) {
+            Self::CameUp
+        } else {
+            Self::None
+        }
+    }
 }
 
 impl Replica {
@@ -104,30 +141,19 @@ impl TaskRecord {
     pub(super) fn new(state: &ClusterState, service: &Service, task: &Arc<Task>, clock: &Clock) -> Self {
         let (failures, age) = (Failures::before(task), clock.since_transition(task));
         let recovery_time = history::recovery_time(state, service, task, clock);
-        let uptime = if task.status.has_come_up() { Some(age) } else { clock.up_for(task) };
-        let confirmed_uptime = match clock.uptime_before_loss(task) {
-            Some(limit) => uptime.map(|uptime| uptime.min(limit)),
-            None => uptime,
-        };
+        let condition = ReplicaCondition::new(state, service, task, age, recovery_time);
         let keeps_failing = recovery_time.is_some()
             || failures == Failures::Several
             || matches!(task.status.cause, Some(Cause::GaveUp { .. }));
         Self {
             task: Arc::clone(task),
-            condition: ReplicaCondition::new(state, service, task, age, recovery_time),
+            condition,
             failures,
             age,
-            has_lasted: task.past.was_stable
-                || task.status.was_ready
-                // A task keeps its predecessor until it comes up.
-                || task.predecessor.is_none() && confirmed_uptime >= Some(service.update_policy().monitor),
-            is_broken: keeps_failing && uptime < recovery_time.max(Some(service.spec.restart.window())),
+            success: Success::new(service, task, condition, clock),
+            is_broken: keeps_failing
+                && history::uptime(task, clock) < recovery_time.max(Some(service.spec.restart.window())),
         }
-    }
-
-    /// Whether its spec version works in its slot, or once did.
-    pub(super) fn has_worked(&self) -> bool {
-        self.has_lasted || matches!(self.condition, ReplicaCondition::Stable | ReplicaCondition::Completed)
     }
 
     /// Whether it has exited by itself, or follows a task that has.
@@ -135,22 +161,12 @@ impl TaskRecord {
         self.failures != Failures::None || history::exit(&self.task) == Some(Exit::ByItself)
     }
 
-    /// Whether it is up or was stopped while it was, without an earlier failure. That is all that is known of a task if the
-    /// next apply follows within the monitor period.
-    pub(super) fn has_started_well(&self) -> bool {
-        let status = &self.task.status;
-        let was_stopped_while_up = status.state == TaskState::Shutdown
-            && status.started.is_some()
-            && !matches!(status.health, Health::Starting | Health::Unhealthy)
-            && self.task.predecessor.is_none();
-        self.failures == Failures::None && (status.has_come_up() || was_stopped_while_up)
-    }
-
     /// The summary for the task that follows this one with the same spec version.
     pub(super) fn past_runs(&self, clock: &Clock) -> PastRuns {
         let task = &self.task;
         let is_restart = matches!(history::exit(task), Some(Exit::Interrupted | Exit::ByItself));
-        let was_stable = self.has_lasted || task.status.is_confirmed() && self.failures == Failures::None;
+        let was_stable =
+            self.success == Success::Lasted || task.status.is_confirmed() && self.failures == Failures::None;
         PastRuns {
             restarts: task.total_restarts().saturating_add(is_restart.into()),
             last_restart: if is_restart { Some(clock.now) } else { task.past.last_restart },

@@ -19,7 +19,7 @@ use roster_model::{
 use super::{
     fallback,
     history::Failures,
-    record::TaskRecord,
+    record::{Success, TaskRecord},
     restart::{self, Restart},
     update::UpdatePhase,
 };
@@ -124,7 +124,7 @@ pub(crate) fn runs_during_preparation(
     clock: &Clock,
 ) -> bool {
     let record = TaskRecord::new(state, service, last, clock);
-    record.has_lasted || !record.has_failed()
+    record.success == Success::Lasted || !record.has_failed()
 }
 
 /// A job's pending run keeps its spec, even if the next run will have another, but a failed one is not retried.

@@ -30,7 +30,7 @@ use super::{
     condition::ReplicaCondition,
     desired_slots::DesiredSlots,
     partner,
-    record::{Replica, TaskRecord},
+    record::{Replica, Success, TaskRecord},
     restart,
 };
 use crate::{clock::Clock, wait::Wait};
@@ -119,7 +119,7 @@ impl Update {
             failures: BTreeMap::new(),
             broken_before: broken_before(state, service, &replicas, clock),
             skipped: BTreeSet::new(),
-            has_lasted: updated.any(|task| TaskRecord::new(state, service, task, clock).has_lasted),
+            has_lasted: updated.any(|task| TaskRecord::new(state, service, task, clock).success == Success::Lasted),
             replicas: Vec::new(),
         };
         for replica in &replicas {
@@ -170,7 +170,9 @@ impl Update {
     /// In how many replicas the latest version works, or once did.
     pub(crate) fn working_replicas(&self, service: &Service) -> usize {
         let newest = self.replicas.iter().map(|replica| &replica.newest);
-        newest.filter(|record| record.task.spec_version == service.spec_version && record.has_worked()).count()
+        newest
+            .filter(|record| record.task.spec_version == service.spec_version && record.success >= Success::Confirmed)
+            .count()
     }
 
     /// Whether the update may continue after this new task. The first must last for the monitor period, also if a probe
@@ -228,7 +230,7 @@ fn broken_before(state: &ClusterState, service: &Service, replicas: &[Replica], 
     for Replica { newest, .. } in replicas {
         let version = newest.task.spec_version;
         if version != service.spec_version && newest.is_broken && working_versions.contains(&version)
-            || newest.task.past.was_broken && !newest.has_lasted
+            || newest.task.past.was_broken && newest.success < Success::Lasted
         {
             slots.insert(newest.task.slot.clone());
         }

@@ -32,7 +32,7 @@ use super::{
     fallback,
     history::Failures,
     peers,
-    record::{Replica, TaskRecord},
+    record::{Replica, Success, TaskRecord},
     restart::{self, Restart},
     spec_version::{self, is_begun},
     update::{Update, UpdatePhase, Verdict},
@@ -50,7 +50,7 @@ pub(crate) fn has_come_up(state: &ClusterState, service: &Service, clock: &Clock
     let tasks = state.tasks_of(&service.id);
     let tasks = tasks.filter(|task| state.task_spec(task).is_some_and(|spec| **spec == service.spec.task));
     let mut records = tasks.map(|task| TaskRecord::new(state, service, task, clock));
-    records.any(|record| record.has_started_well() || record.has_worked())
+    records.any(|record| record.success >= Success::CameUp)
         && !judge(state, service, &DesiredSlots::of(state, service, clock), clock).verdict.is_failure()
 }
 
@@ -180,7 +180,7 @@ impl Evidence<'_> {
     fn untolerated_failures(self, replicas: &[Replica]) -> Vec<&Replica> {
         let mut failing: Vec<&Replica> = replicas.iter().filter(|replica| replica.failure.is_some()).collect();
         failing.retain(|Replica { newest, .. }| {
-            newest.task.desired == Desired::Run && !newest.task.past.was_broken && !newest.has_worked()
+            newest.task.desired == Desired::Run && !newest.task.past.was_broken && newest.success < Success::Confirmed
         });
         let count = failing.len().try_into().unwrap_or(u32::MAX);
         if self.service.update_policy().tolerates(count, self.wanted.count()) { Vec::new() } else { failing }
@@ -191,7 +191,7 @@ impl Evidence<'_> {
         let Self { state, service, clock, .. } = self;
         for task in state.tasks_in(&service.id, replica.slot()).rev() {
             let is_earlier = state.task_spec(task).is_some_and(|spec| **spec != service.spec.task);
-            if is_earlier && TaskRecord::new(state, service, task, clock).has_worked() {
+            if is_earlier && TaskRecord::new(state, service, task, clock).success >= Success::Confirmed {
                 return task.desired != Desired::Stop(StopReason::Updated) && !can_stay(state, service, task);
             }
         }
