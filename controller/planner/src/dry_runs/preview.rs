@@ -34,7 +34,7 @@ use crate::{
     cache::PlanCache,
     draft::Draft,
     locality::placement,
-    replica::{depends_on, desired_slots::DesiredSlots, verdict::judge},
+    replica::{depends_on, desired_slots::DesiredSlots, restart, verdict::judge},
     steps::rollout,
     wait::Wait,
 };
@@ -310,6 +310,9 @@ impl Comparison<'_> {
                 _ => SlotAction::Start,
             },
             Some(task) if current(&task) && task.desired == Desired::Run && !moves(task) => SlotAction::Keep,
+            Some(task) if current(&task) && service.is_some_and(|service| restart::was_interrupted(service, task)) => {
+                SlotAction::Keep
+            }
             Some(_) => SlotAction::Replace,
         };
         let task = if action == SlotAction::Stop { before } else { after };

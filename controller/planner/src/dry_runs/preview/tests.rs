@@ -1,9 +1,10 @@
-//! The warnings of a plan.
+//! The warnings and actions of a plan.
 
 use roster_controller_core::state::command::{Command, Findings};
 use roster_model::{
-    node::{Capacity, NodeDescription},
-    spec::{Mount, ServiceSpec},
+    node::{Capacity, NodeDescription, NodeState},
+    report::SlotAction,
+    spec::{Mount, RestartCondition, ServiceSpec},
 };
 
 use super::{effects, preview};
@@ -123,4 +124,19 @@ fn replicas_that_cannot_fit_even_when_idle_are_reported() {
         "node a would run 200 containers, but its 160 MiB of memory hold only about 80 idle ones: lower `replicas`, \
          or add nodes"
     );
+}
+
+#[test]
+fn a_lost_one_shot_is_not_listed_as_replaced() {
+    let mut once = ServiceSpec::of_image("seed:1", 1);
+    once.restart.condition = RestartCondition::Never;
+    let mut world = running(once.clone());
+    for node in ["b", "c"] {
+        world.describe(node, NodeDescription::default());
+    }
+    world.set_node("a", NodeState::Down);
+    world.plan();
+    assert!(!world.state.has_live_task(&service_id("db")));
+    let plan = preview(&world.state, &stack_of(&[("db", once)]), false, world.now).unwrap();
+    assert_eq!(plan.services[0].slots[0].action, SlotAction::Keep);
 }
