@@ -24,12 +24,20 @@ pub fn width() -> Option<usize> {
     WIDTH.get().copied()
 }
 
-/// Wraps one line at spaces, and indents the further lines.
+/// Wraps one line at spaces, and indents the further lines. An image's digest is shortened, because it fills a line.
 pub fn wrap(line: &str, width: usize, indent: &str) -> String {
     textwrap::fill(
-        line,
+        &shorten_digests(line),
         Options::new(width).subsequent_indent(indent).word_splitter(WordSplitter::NoHyphenation).break_words(false),
     )
+}
+
+/// Suggested commands keep their digests, because the word "image" does not precede them there.
+fn shorten_digests(text: &str) -> Cow<'_, str> {
+    static IMAGE: LazyLock<Regex> = LazyLock::new(|| {
+        Regex::new(r"((?:^| )image [^ ]*sha256:[0-9a-f]{12})[0-9a-f]{52}").expect("the pattern is valid")
+    });
+    if text.contains("sha256:") { IMAGE.replace_all(text, "$1") } else { text.into() }
 }
 
 /// On a terminal, wraps the lines of a message, each below its own start. Quoted output and source lines stay whole.
@@ -84,6 +92,13 @@ mod tests {
         let now = "2026-03-02T08:00+02:00[+02:00]".parse().unwrap();
         let text = "2026-03-01T23:10:05.000001Z, 2026-03-01T12:00:00.000000Z, 2025-03-01T12:00:00.000000Z";
         assert_eq!(shorten_times(text, &now), "01:10:05, Mar 01 14:00:00, 2025-03-01 14:00:00");
+    }
+
+    #[test]
+    fn a_pinned_image_fits_the_line_but_stays_whole_in_a_command() {
+        let image = format!("app@sha256:{}", "0123456789abcdef".repeat(4));
+        assert_eq!(wrap(&format!("pulling image {image}"), 80, ""), "pulling image app@sha256:0123456789ab");
+        assert!(wrap(&format!("use `rctl image rm {image}`"), 80, "").contains(&image));
     }
 
     #[test]
