@@ -168,11 +168,11 @@ impl Evidence<'_> {
             let failure = replica.failure.as_deref().filter(|_| state.controllers_support(FALLBACK));
             return Some(Verdict::Hold { failure: failure.map(restart::original), awaited_peers: BTreeSet::new() });
         }
+        let mut failing = self.untolerated_failures(&update.replicas);
+        // A retry gets its attempt, whatever failed before it.
+        failing.retain(|Replica { newest, failure, .. }| newest.has_failed() || failure.as_ref() == Some(&newest.task));
         let must_restart_earlier = service.update_policy().order == UpdateOrder::StartFirst
-            && self
-                .untolerated_failures(&update.replicas)
-                .into_iter()
-                .any(|replica| self.has_lost_earlier_task(replica));
+            && failing.into_iter().any(|replica| self.has_lost_earlier_task(replica));
         must_restart_earlier.then(|| Verdict::Hold { failure: None, awaited_peers: BTreeSet::new() })
     }
 
@@ -189,7 +189,10 @@ impl Evidence<'_> {
     /// Whether the replica's last task that worked with another spec cannot stay, although the update has not stopped it.
     fn has_lost_earlier_task(self, replica: &Replica) -> bool {
         let Self { state, service, clock, .. } = self;
-        for task in state.tasks_in(&service.id, replica.slot()).rev() {
+        // The task that runs comes first, because a cancelled move leaves a newer one with the same spec.
+        let newest_first = || state.tasks_in(&service.id, replica.slot()).rev();
+        let running = newest_first().filter(|task| task.desired == Desired::Run && !task.status.state.is_terminal());
+        for task in running.chain(newest_first()) {
             let is_earlier = state.task_spec(task).is_some_and(|spec| **spec != service.spec.task);
             if is_earlier && TaskRecord::new(state, service, task, clock).success >= Success::Confirmed {
                 return task.desired != Desired::Stop(StopReason::Updated) && !can_stay(state, service, task);

@@ -191,6 +191,14 @@ fn the_guarantees_hold_when_a_volume_move_waits_for_a_failing_member() {
 }
 
 #[test]
+fn the_guarantees_hold_when_a_start_first_update_is_retried_during_a_drain_or_a_cold_start() {
+    let fail = |service, app| (Action::Apply { service, app, policy: Policy::StartFirst }, 0);
+    let retry = (Action::Apply { service: "worker", app: App::Works, policy: Policy::Default }, 20);
+    play(&[fail("web", App::NeverStarts), (Action::Node("c", NodeAction::Set(Availability::Drain)), 0), retry]);
+    play(&[fail("limited", App::MissingImage), (Action::ColdStart("c"), 20), retry]);
+}
+
+#[test]
 fn a_single_replica_serves_again_after_each_failed_update() {
     for app in [App::NeverStarts, App::ExitsAtOnce, App::NeverListens, App::NeverHealthy] {
         let mut simulation = Simulation::new();
