@@ -191,13 +191,15 @@ fn hand_over_failed(draft: &Draft, service: &Service, task: &Task) -> bool {
 
 /// A start-first update or move: stops the older task once the newest has proved to work.
 fn hand_over(draft: &mut Draft, service: &Arc<Service>, older: &[&Arc<Task>], newest: &Arc<Task>) -> bool {
-    if newest.spec_version != draft.next_version(service, Some(newest)) {
+    // When rebalancing, the older task is stopped only if the newest is equally well placed.
+    let by_choice = older.iter().any(|older| rebalance::could_stay(&draft.state, older));
+    // The file may have returned to the spec of the older task.
+    let is_withdrawn = by_choice && newest.spec_version != service.spec_version;
+    if is_withdrawn || newest.spec_version != draft.next_version(service, Some(newest)) {
         stop(draft, newest, rollout::outdated(&draft.state, service, newest));
         // The older task is the slot's only one again.
         return true;
     }
-    // When rebalancing, the older task is stopped only if the newest is equally well placed.
-    let by_choice = older.iter().any(|older| rebalance::could_stay(&draft.state, older));
     if newest.node.is_none() && !by_choice {
         return wait(draft, service, newest);
     }

@@ -199,6 +199,16 @@ fn the_guarantees_hold_when_a_start_first_update_is_retried_during_a_drain_or_a_
 }
 
 #[test]
+fn the_guarantees_hold_when_a_new_service_returns_to_its_first_spec_during_a_handover() {
+    let apply = |service, app, policy| (Action::Apply { service, app, policy }, 0);
+    play(&[
+        (Action::RemoveStack, 20),
+        apply("web", App::Works, Policy::Default),
+        apply("exporter", App::ExitsLate, Policy::StartFirst),
+    ]);
+}
+
+#[test]
 fn a_single_replica_serves_again_after_each_failed_update() {
     for app in [App::NeverStarts, App::ExitsAtOnce, App::NeverListens, App::NeverHealthy] {
         let mut simulation = Simulation::new();
