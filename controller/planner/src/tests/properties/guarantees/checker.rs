@@ -156,10 +156,11 @@ impl Checker<'_> {
         let service = &self.world.state.services[&stopped.service];
         let (replicas, policy) = (self.hosts.replicas(&service.id), service.update_policy());
         // A start-first replacement that is itself outdated leaves the older container running.
-        if replicas[&stopped.slot]
-            .iter()
-            .any(|other| other.exit.is_none() && other.stop.is_none() && other.version != service.spec_version)
-        {
+        if replicas[&stopped.slot].iter().any(|other| {
+            other.exit.is_none()
+                && other.stop.is_none()
+                && (other.version != service.spec_version || other.version < stopped.version)
+        }) {
             return;
         }
         let is_prepared = match App::from_image(&service.spec.task.image) {
