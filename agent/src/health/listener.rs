@@ -69,8 +69,9 @@ pub struct Wait {
     requested: Option<AwaitedListeners>,
     /// Its published and exposed ports.
     declared: BTreeSet<ExposedPort>,
-    /// The other ports of its image's `EXPOSE`, and those of them that its predecessor opened.
+    /// The other ports of its image's `EXPOSE`.
     image_ports: BTreeSet<ExposedPort>,
+    /// The ports of `EXPOSE` that its predecessor opened, also if only one of their specs declares them.
     optional: BTreeSet<ExposedPort>,
     /// Set for an update that is expected to listen.
     allowance: Option<StartAllowance>,
@@ -113,9 +114,9 @@ impl Wait {
         let timeout = replacement.map_or(LISTEN_TIMEOUT, |awaited| awaited.timeout);
         let requested = replacement.cloned();
         let image_ports = image.iter().flat_map(|image| &image.exposed_ports).copied().map(tcp).collect_set();
-        let image_ports = &image_ports - &declared;
         let same_command = replacement.filter(|awaited| awaited.has_same_command && started.is_some());
         let optional = same_command.map(|awaited| &awaited.image_ports & &image_ports).unwrap_or_default();
+        let image_ports = &image_ports - &declared;
         let is_expected = is_required(assignment) || assignment.update_retries.is_some() && same_command.is_some();
         let allowance = is_expected.then_some(allowance);
         Self {
@@ -383,7 +384,7 @@ mod tests {
     #[test]
     fn the_same_command_waits_for_the_image_ports_of_its_predecessor_but_does_not_need_them() {
         let image = Prepared { exposed_ports: [4369, 5671, 5672].into(), ..Prepared::default() };
-        let states = |has_same_command| {
+        let states = |has_same_command, exposed: &[&str]| {
             let awaited = AwaitedListeners {
                 any: true,
                 timeout: LISTEN_TIMEOUT,
@@ -391,13 +392,19 @@ mod tests {
                 has_same_command,
                 ..AwaitedListeners::default()
             };
-            let assignment = Assignment { awaited_listeners: Some(awaited), ..crate::tests::restartable("a") };
+            let assignment = Assignment {
+                awaited_listeners: Some(awaited),
+                exposed: ports(exposed),
+                ..crate::tests::restartable("a")
+            };
             let start = BootTime(Duration::ZERO);
             let wait =
                 Wait::new(&assignment, Some(&image), StartAllowance::default(), Some([].into()), Some(start), start);
             play(&wait, [(1, &["4369"]), (30, &["4369"]), (31, &["4369", "5672"])]).map(|seen| seen.state)
         };
-        assert_eq!((states(true), states(false)), ([Awaited, Overdue, Found], [Found; 3]));
+        assert_eq!(states(true, &[]), [Awaited, Overdue, Found]);
+        assert_eq!(states(true, &["5672"]), [Awaited, Overdue, Found]);
+        assert_eq!(states(false, &[]), [Found; 3]);
     }
 
     #[test]

@@ -47,7 +47,7 @@ pub struct AwaitedListeners {
     pub timeout: Duration,
     /// It fails if it lacks one of `ports` for too long. Otherwise it then counts as up, with a warning.
     pub is_required: bool,
-    /// Its predecessor's [`Listeners::image_ports`], which are never required.
+    /// Its predecessor's other ports. Those in its image's `EXPOSE` are awaited, but never required.
     #[serde(default)]
     pub image_ports: BTreeSet<ExposedPort>,
     /// Otherwise it may be a worker that shares a server's image, and only `ports` say where it will listen.
@@ -83,7 +83,7 @@ impl Predecessor {
         }
         let is_required = is_update && !ports.is_empty();
         let timeout = if is_required { self.timeout() } else { self.timeout().min(MAX_OPTIONAL_TIMEOUT) };
-        let image_ports = self.listeners.image_ports.clone();
+        let image_ports = &(&self.listeners.image_ports | &self.listeners.ports) - &ports;
         AwaitedListeners { ports, any: self.listeners.any, timeout, is_required, image_ports, has_same_command: false }
     }
 }
@@ -125,6 +125,8 @@ mod tests {
         assert_eq!(awaited(&[(8081, 80, Tcp)], &[]), "80/tcp", "another host port");
         assert_eq!(awaited(&[(53, 53, Udp), (53, 53, Tcp)], &[]), "53/udp");
         assert_eq!(awaited(&[(8081, 3000, Tcp)], &[]), "");
+        let undeclared = predecessor(None).awaited_by(&[], &BTreeSet::new(), true);
+        assert_eq!(undeclared.image_ports, predecessor(None).listeners.ports);
     }
 
     #[test]
