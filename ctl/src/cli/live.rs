@@ -123,6 +123,9 @@ pub struct Run {
     /// For a service of the project: use its edited sources [default on a terminal, if it has `build`]
     #[arg(long)]
     pub build: bool,
+    /// If the service must be deployed first: take no snapshot of the volumes with `x-snapshots`
+    #[arg(long)]
+    pub no_snapshot: bool,
     #[command(flatten)]
     pub process: Process,
     #[command(flatten)]

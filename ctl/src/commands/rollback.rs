@@ -2,7 +2,7 @@
 
 use roster_client::{
     Client, ConnectOptions, all,
-    apply::{ApplyOptions, Wanted, request_plan},
+    apply::{Apply, Wanted, request_plan},
     force, lookup,
 };
 use roster_model::{
@@ -11,7 +11,12 @@ use roster_model::{
 };
 use roster_proto::wire;
 
-use super::{apply, confirm, plain, project, unknown, volume::revert, write_out};
+use super::{
+    apply::{self, review::Review},
+    confirm, plain, project, unknown,
+    volume::revert,
+    write_out,
+};
 use crate::{
     cli::Rollback,
     error::{Error, Outcome},
@@ -22,7 +27,8 @@ pub(super) async fn run(args: Rollback, client: &mut Client, options: &ConnectOp
     let stack = project::stack_or_current(args.stack.as_deref())?;
     refuse_service(client, &stack).await?;
     let mut earlier = wire::EarlierStack { stack: stack.clone(), revision: args.revision.unwrap_or_default() };
-    let (mut volumes, mut reverts) = (roster_client::volumes(options).await?, Vec::new());
+    let transport = roster_client::connected(options).await?;
+    let (mut volumes, mut reverts) = (roster_client::volumes_over(transport.clone()), Vec::new());
     if args.data {
         let found = volumes
             .revision_snapshots(earlier.clone())
@@ -71,17 +77,8 @@ pub(super) async fn run(args: Rollback, client: &mut Client, options: &ConnectOp
     }
     let reveal = (!args.quiet).then_some(args.reveal);
     // A revert has already kept the data that it replaced.
-    let snapshot_client = (!args.data && !args.no_snapshot).then_some(volumes);
-    let (version, plan) = apply::plan_and_apply(
-        client,
-        &wanted,
-        ApplyOptions { prune: args.prune, force: false },
-        reveal,
-        snapshot_client,
-        None,
-        async |_| {},
-    )
-    .await?;
+    let apply = Apply { prune: args.prune, skip_snapshots: args.data || args.no_snapshot, ..Apply::new(&wanted) };
+    let (version, plan) = Review::new(&transport, reveal).run(apply).await?;
     let services = plan.services.iter().map(|service| service.service.clone()).collect_set();
     force::updates(
         args.force.force,

@@ -1,4 +1,4 @@
-//! Plans and applies a stack.
+//! Plans and applies a stack. Every command and the web page use [`Apply`], so that all have the same protections.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,10 @@ use roster_model::{
 };
 use roster_proto::wire;
 
-use crate::{Client, Error, Volumes};
+use crate::{Client, Error, Transport};
+
+/// After this many plans, an apply fails because the stack keeps changing.
+const MAX_PLANS: usize = 20;
 
 /// What is to be applied.
 #[derive(Debug)]
@@ -20,15 +23,12 @@ pub enum Wanted {
     Earlier(wire::EarlierStack),
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-pub struct ApplyOptions {
-    /// Removes the services that are not in the file.
-    pub prune: bool,
-    /// The new versions need not listen where the earlier ones did.
-    pub force: bool,
-}
-
 impl Wanted {
+    /// Whether it is a rollback to what already runs, as after an automatic one. Applying it would only add a revision.
+    pub fn is_current_revision(&self, plan: &StackPlan) -> bool {
+        matches!(self, Self::Earlier(_)) && !plan.changes_anything()
+    }
+
     fn services(&self) -> Vec<String> {
         if let Self::Services(_, names) = self { names.clone() } else { Vec::new() }
     }
@@ -99,12 +99,96 @@ fn has_probes(stack: &wire::StackSpec) -> bool {
     })
 }
 
-/// Takes the snapshots that `rctl rollback --data` returns to, and reports each to `on_taken`.
-pub async fn take_snapshots(
-    client: &mut Volumes,
-    plan: &StackPlan,
-    mut on_taken: impl FnMut(&wire::SnapshotResponse),
-) -> Result<(), Error> {
+/// Follows the steps of an apply.
+pub trait Observer {
+    type Error: From<Error>;
+
+    /// Sees each plan before anything changes. An error cancels the apply.
+    fn review(&mut self, wanted: &Wanted, plan: &StackPlan) -> impl Future<Output = Result<(), Self::Error>>;
+
+    fn before_snapshots(&mut self) {}
+
+    fn after_snapshot(&mut self, _taken: &wire::SnapshotResponse) {}
+}
+
+/// Accepts every plan.
+#[derive(Debug)]
+pub struct Unattended;
+
+impl Observer for Unattended {
+    type Error = Error;
+
+    async fn review(&mut self, _: &Wanted, _: &StackPlan) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+/// An apply. Each option that gives up a protection is off in [`Self::new`].
+#[derive(Debug)]
+pub struct Apply<'a> {
+    pub wanted: &'a Wanted,
+    /// Removes the services that are not in the file.
+    pub prune: bool,
+    /// The new versions need not listen where the earlier ones did.
+    pub force: bool,
+    pub skip_snapshots: bool,
+    /// The repository or directory of the Compose file.
+    pub project: Option<String>,
+    /// The `base` of a plan that the user has confirmed. If the stack has changed since, the apply fails with `ABORTED`.
+    pub confirmed_base: Option<Version>,
+}
+
+impl<'a> Apply<'a> {
+    pub fn new(wanted: &'a Wanted) -> Self {
+        Self { wanted, prune: false, force: false, skip_snapshots: false, project: None, confirmed_base: None }
+    }
+
+    /// Plans, takes the snapshots and applies. Plans again if the stack has changed in between.
+    pub async fn run<O: Observer>(
+        self,
+        transport: &Transport,
+        observer: &mut O,
+    ) -> Result<(Version, StackPlan), O::Error> {
+        let mut client = crate::control_over(transport.clone());
+        let mut plans_left = if self.confirmed_base.is_some() { 1 } else { MAX_PLANS };
+        let mut needs_snapshots = !self.skip_snapshots;
+        loop {
+            plans_left -= 1;
+            let plan = request_plan(&mut client, self.wanted, self.prune).await?;
+            observer.review(self.wanted, &plan).await?;
+            if self.wanted.is_current_revision(&plan) {
+                return Ok((plan.base, plan));
+            }
+            if needs_snapshots && plan.volumes_to_snapshot().next().is_some() {
+                take_snapshots(transport, &plan, observer).await?;
+                needs_snapshots = false;
+            }
+            match client.apply(self.request(&plan)).await {
+                Ok(response) => return Ok((Version(response.into_inner().version), plan)),
+                Err(status) if status.code() == tonic::Code::Aborted && plans_left > 0 => {}
+                Err(status) => return Err(Error::from(status).into()),
+            }
+        }
+    }
+
+    fn request(&self, plan: &StackPlan) -> wire::ApplyRequest {
+        let (stack, earlier) = self.wanted.parts();
+        wire::ApplyRequest {
+            stack,
+            prune: self.prune,
+            force: self.force,
+            base: Some(self.confirmed_base.unwrap_or(plan.base).into()),
+            project: self.project.clone(),
+            earlier,
+            services: self.wanted.services(),
+        }
+    }
+}
+
+/// Takes the snapshots that `rctl rollback --data` returns to.
+async fn take_snapshots(transport: &Transport, plan: &StackPlan, observer: &mut impl Observer) -> Result<(), Error> {
+    observer.before_snapshots();
+    let mut client = crate::volumes_over(transport.clone());
     let mut volumes: Vec<_> = plan.volumes_to_snapshot().collect();
     // The shortest pause of a group applies to all its volumes.
     volumes.sort_by_key(|(_, policy)| policy.max_pause);
@@ -124,32 +208,10 @@ pub async fn take_snapshots(
             let advice = "Nothing was applied. With --no-snapshot, rctl continues without a snapshot.";
             tonic::Status::new(status.code(), format!("{}\n{advice}", status.message()))
         })?;
-        on_taken(taken.get_ref());
+        observer.after_snapshot(taken.get_ref());
         covered.extend(taken.into_inner().snapshots.into_keys());
     }
     Ok(())
-}
-
-/// Applies the stack as planned. Fails with `ABORTED` if the stack has changed since the plan's `base`; plan again
-/// then.
-pub async fn apply_plan(
-    client: &mut Client,
-    wanted: &Wanted,
-    ApplyOptions { prune, force }: ApplyOptions,
-    base: Version,
-    project: Option<String>,
-) -> Result<Version, Error> {
-    let (stack, earlier) = wanted.parts();
-    let request = wire::ApplyRequest {
-        stack,
-        prune,
-        force,
-        base: Some(base.into()),
-        project,
-        earlier,
-        services: wanted.services(),
-    };
-    Ok(Version(client.apply(request).await?.into_inner().version))
 }
 
 #[cfg(test)]

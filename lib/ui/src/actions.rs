@@ -9,7 +9,7 @@ use axum::{Json, extract::State};
 use prost::Message;
 use roster_client::{
     all,
-    apply::{ApplyOptions, Wanted, apply_plan, request_plan, take_snapshots},
+    apply::{Apply, Unattended, Wanted, request_plan},
     images::Purpose,
     lookup, owners,
     warnings::{Warning, check},
@@ -186,10 +186,8 @@ pub(crate) async fn run(State(app): Shared, Json(Confirmed { action, base }): Js
             if base.spec != digest(&wanted) {
                 return Err(tonic::Status::aborted("an image or a file has changed since the plan").into());
             }
-            let plan = request_plan(&mut control, &wanted, prune).await?;
-            take_snapshots(&mut roster_client::volumes_over(app.transport.clone()), &plan, |_| {}).await?;
-            apply_plan(&mut control, &wanted, ApplyOptions { prune, force: false }, Version(base.version), None)
-                .await?;
+            let apply = Apply { prune, confirmed_base: Some(Version(base.version)), ..Apply::new(&wanted) };
+            apply.run(&app.transport, &mut Unattended).await?;
         }
         Call::Change(Change::Scale(request)) => _ = control.scale(request).await?,
         Call::Change(Change::Rollout(request)) => _ = control.change_rollout(request).await?,

@@ -1,8 +1,8 @@
 //! Returns to what worked before a failed apply, or says how to.
 
 use roster_client::{
-    Client, all,
-    apply::{ApplyOptions, Wanted},
+    Client, Transport, all,
+    apply::{Apply, Wanted},
     converge::Goal,
 };
 use roster_model::{
@@ -11,7 +11,7 @@ use roster_model::{
 };
 use roster_proto::wire::{self, change_rollout_request::Action};
 
-use super::plan_and_apply;
+use super::review::Review;
 use crate::{
     cli::{Reveal, Waiting},
     commands::{converge, rollout},
@@ -105,12 +105,13 @@ async fn changes_since(client: &mut Client, since: &Revision) -> Option<StackPla
 
 /// Waits for an apply. If that fails, rolls the stack back, and fails too.
 pub(super) async fn wait_or_roll_back(
-    client: &mut Client,
+    transport: &Transport,
     goal: Goal,
     plan: &StackPlan,
     waiting: Waiting,
     quiet: bool,
 ) -> Result<Outcome, Error> {
+    let client = &mut roster_client::control_over(transport.clone());
     let failure = match converge::wait(client, goal, waiting, quiet).await {
         Err(failure @ (Error::NotConverged { .. } | Error::RolledBack(_))) => failure,
         ending => return ending,
@@ -134,16 +135,9 @@ pub(super) async fn wait_or_roll_back(
         }
         Some(Rollback::Revision { number: revision, .. }) => {
             let wanted = Wanted::Earlier(wire::EarlierStack { stack: stack.to_string(), revision });
-            let (version, mut plan) = plan_and_apply(
-                client,
-                &wanted,
-                ApplyOptions { prune: prunes, force: false },
-                (!quiet).then(Reveal::default),
-                None,
-                None,
-                async |_| {},
-            )
-            .await?;
+            // A snapshot of the failed revision could make the one from before it expire.
+            let apply = Apply { prune: prunes, skip_snapshots: true, ..Apply::new(&wanted) };
+            let (version, mut plan) = Review::new(transport, (!quiet).then(Reveal::default)).run(apply).await?;
             plan.services.retain(|service| service.action != ServiceAction::NotInFile);
             (Goal::of_plan(version, &plan), format!("revision {revision}"))
         }

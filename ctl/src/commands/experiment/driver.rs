@@ -4,7 +4,12 @@ use std::{cell::RefCell, collections::BTreeSet, path::Path, pin::pin, time::Dura
 
 use futures::{FutureExt, future::FusedFuture};
 use jiff::Timestamp;
-use roster_client::{Client, ConnectOptions, all, apply::Wanted, converge::Goal, lookup};
+use roster_client::{
+    Client, ConnectOptions, all,
+    apply::{Apply, Unattended, Wanted},
+    converge::Goal,
+    lookup,
+};
 use roster_experiment::{Event, Experiment, InjectedFault, Kind, METHOD, Pace, Planned, Run, Stage, Step};
 use roster_experiment_file::{Http, Load, OwnLoad, PlannedFault, Shape};
 use roster_model::{
@@ -319,8 +324,9 @@ impl Driver<'_> {
 
     async fn apply(&self, stack: &StackSpec) -> Result<(Version, report::StackPlan), Error> {
         let wanted = Wanted::File(stack.clone().into());
-        apply::plan_and_apply(&mut self.client.clone(), &wanted, Default::default(), None, None, None, async |_| {})
-            .await
+        // The stack's data is deleted after each run, and a snapshot would pause what is being measured.
+        let apply = Apply { skip_snapshots: true, ..Apply::new(&wanted) };
+        Ok(apply.run(&roster_client::connected(self.connect_options).await?, &mut Unattended).await?)
     }
 
     async fn deploy(&self, stack: &StackSpec, timeout: Duration) -> Result<(), Error> {

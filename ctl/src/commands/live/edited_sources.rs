@@ -1,6 +1,10 @@
 //! Builds a service of the project for `run`, without updating its replicas.
 
-use roster_client::{Client, ConnectOptions, apply::request_plan, images::Purpose};
+use roster_client::{
+    Client, ConnectOptions,
+    apply::{Apply, request_plan},
+    images::Purpose,
+};
 use roster_model::{
     id::ServiceId,
     report::ServiceView,
@@ -10,7 +14,7 @@ use roster_model::{
 use crate::{
     cli::{Run, Settings, Waiting},
     commands::{
-        apply::{self, sources::Sources},
+        apply::{self, review::Review, sources::Sources},
         ownership::ApplyGuard,
         plain, project,
     },
@@ -59,7 +63,7 @@ pub(super) async fn prepare(
         // An older controller refuses this plan. It would ignore the sources.
         request_plan(client, &sources.wanted(), false).await?;
     } else {
-        deploy_without_replicas(&id, sources, guard, client).await?;
+        deploy_without_replicas(&id, sources, guard, args.no_snapshot, options).await?;
     }
     args.service = id.to_string();
     Ok(spec)
@@ -92,16 +96,17 @@ async fn deploy_without_replicas(
     id: &ServiceId,
     mut sources: Sources,
     guard: ApplyGuard,
-    client: &mut Client,
+    skip_snapshots: bool,
+    options: &ConnectOptions,
 ) -> Result<(), Error> {
     notice::note(&format!("deploying {id} without replicas, and its dependencies"));
     if let Some(spec) = sources.loaded.stack.services.get_mut(&id.name) {
         (spec.mode, spec.autoscale, spec.schedule) = (NO_REPLICAS, None, None);
     }
-    let applied =
-        apply::plan_and_apply(client, &sources.wanted(), Default::default(), None, None, Some(guard), async |_| {})
-            .await?;
-    match apply::converged(client, applied, Waiting::default(), true).await? {
+    let (wanted, transport) = (sources.wanted(), roster_client::connected(options).await?);
+    let apply = Apply { skip_snapshots, ..Apply::new(&wanted) };
+    let applied = Review::new(&transport, None).guard(guard).run(apply).await?;
+    match apply::converged(&mut roster_client::control_over(transport), applied, Waiting::default(), true).await? {
         Outcome::Done => Ok(()),
         _ => Err(Error::Usage("the command was not run".to_owned())),
     }
