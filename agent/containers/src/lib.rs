@@ -25,7 +25,7 @@ use std::{
     time::Duration,
 };
 
-use roster_agent_network::{Directory, HostsEntries, NetworkEndpoint, Publication};
+use roster_agent_network::{Directory, HostsEntries, InboundConnection, NetworkEndpoint, Publication};
 use roster_model::{
     assignment::Assignment,
     cause::Cause,
@@ -94,6 +94,9 @@ pub trait Runtime: Send + Sync + 'static {
 
     /// The TCP ports on which the container's programs listen, also if only on localhost.
     fn bound_ports(&self, task: &TaskId) -> impl Future<Output = io::Result<BTreeSet<u16>>> + Send;
+
+    /// The TCP connections of the container's clients. Empty in the host's network, where they may be another program's.
+    fn inbound_connections(&self, task: &TaskId) -> impl Future<Output = io::Result<Vec<InboundConnection>>> + Send;
 
     /// Runs a hook in the container until it exits. Dropping the future kills it. What it leaves running stays.
     fn run_hook(&self, task: &TaskId, hook: &Hook) -> impl Future<Output = Result<Probed, RuntimeError>> + Send;

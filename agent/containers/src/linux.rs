@@ -29,7 +29,9 @@ use std::{
 };
 
 use roster_agent_image::{Image, ImageError, ImageStore};
-use roster_agent_network::{Attachment, Destinations, HostsEntries, Network, NetworkEndpoint, NetworkError};
+use roster_agent_network::{
+    Attachment, Destinations, HostsEntries, InboundConnection, Network, NetworkEndpoint, NetworkError,
+};
 use roster_archive::Root;
 use roster_model::{
     assignment::{Assignment, PublishedPort, VolumeIdentity},
@@ -572,6 +574,11 @@ impl Runtime for LinuxRuntime {
             .filter(|socket| socket.ip() != roster_agent_network::dns::ADDRESS)
             .map(SocketAddr::port)
             .collect())
+    }
+
+    async fn inbound_connections(&self, task: &TaskId) -> io::Result<Vec<InboundConnection>> {
+        let (containers, task) = (self.containers.clone(), task.clone());
+        blocking(move || containers.inbound_connections(&task)).await
     }
 
     async fn run_hook(&self, task: &TaskId, hook: &Hook) -> Result<Probed, RuntimeError> {

@@ -24,6 +24,7 @@
 
 mod backends;
 mod bridge;
+mod connections;
 mod conntrack;
 mod directory;
 pub mod dns;
@@ -50,6 +51,7 @@ mod repair;
 mod resolv_conf;
 mod router;
 mod rules;
+mod sock_diag;
 mod subnet;
 mod wireguard_keys;
 
@@ -79,6 +81,7 @@ use self::{
     router::Router,
 };
 pub use self::{
+    connections::{InboundConnection, inbound_connections},
     directory::{Directory, Host, RemoteHosts, Replica},
     endpoints::{HostsEntries, NetworkEndpoint, endpoints, shared_names},
     error::{Errors, MAX_BRIDGE_PORTS, NetworkError},

@@ -6,28 +6,17 @@ use std::{
     cell::RefCell,
     collections::BTreeSet,
     fs, io,
-    net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4},
+    net::{Ipv4Addr, SocketAddr, SocketAddrV4},
     path::PathBuf,
 };
 
-use nix::libc::{AF_INET, AF_INET6, IPPROTO_TCP};
+use nix::libc::{AF_INET, AF_INET6};
 use roster_model::spec::{ExposedPort, Protocol};
-use rtnetlink::{packet_core::NLM_F_DUMP, sys::protocols::NETLINK_SOCK_DIAG};
 
-use crate::{
-    netfilter::attribute,
-    netlink::synchronous::{Socket, request},
-};
+use crate::sock_diag::{self, TCP_LISTEN, ip_address};
 
-/// The state of a TCP socket that listens (linux/net/tcp_states.h), as a number and as `/proc` prints it.
-const TCP_LISTEN: u32 = 10;
+/// [`TCP_LISTEN`] as `/proc` prints it.
 const LISTEN: &str = "0A";
-
-// linux/sock_diag.h and inet_diag.h.
-const SOCK_DIAG_BY_FAMILY: u16 = 20;
-const SOCKET_ID_SIZE: usize = 48;
-const MESSAGE_SIZE: usize = 72;
-const INET_DIAG_SKV6ONLY: u16 = 11;
 
 /// Whether a socket listens on the port, on any of the host's addresses. Publishing the port would take its traffic
 /// away from that process. For UDP, any socket bound to the port counts.
@@ -112,22 +101,10 @@ struct TcpListenerInfo {
 
 /// Asks for listeners only. For `/proc`, the kernel scans the table of all connections, which takes milliseconds.
 fn tcp_listeners_by_netlink() -> io::Result<Vec<TcpListenerInfo>> {
-    let socket = Socket::open(NETLINK_SOCK_DIAG)?;
     let mut listeners = Vec::new();
     for family in [AF_INET, AF_INET6] {
-        // struct inet_diag_req_v2.
-        let (header, states) = ([family as u8, IPPROTO_TCP as u8, 0, 0], 1u32 << TCP_LISTEN);
-        let filter = [&header[..], &states.to_ne_bytes(), &[0; SOCKET_ID_SIZE]].concat();
-        socket.send(&request(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, &filter))?;
-        socket.receive(true, |listener| {
-            // struct inet_diag_msg.
-            if let [_family, _state, _timer, _retransmits, high, low, _, _, ref source @ ..] = *listener
-                && let Some(address) = source.get(..if family == AF_INET { 4 } else { 16 }).and_then(ip_address)
-            {
-                let is_ipv6_only = listener.get(MESSAGE_SIZE..).and_then(|rest| attribute(rest, INET_DIAG_SKV6ONLY));
-                let address = SocketAddr::new(address, u16::from_be_bytes([high, low]));
-                listeners.push(TcpListenerInfo { address, is_ipv6_only: is_ipv6_only == Some(&[1]) });
-            }
+        sock_diag::dump(family, &[TCP_LISTEN], |socket| {
+            listeners.push(TcpListenerInfo { address: socket.local, is_ipv6_only: socket.is_ipv6_only() });
         })?;
     }
     Ok(listeners)
@@ -148,10 +125,6 @@ fn parse_local_address(text: &str) -> Option<SocketAddr> {
     let word = |start| Some(u32::from_str_radix(address.get(start..start + 8)?, 16).ok()?.to_ne_bytes());
     let words: Vec<[u8; 4]> = (0..address.len()).step_by(8).map(word).collect::<Option<_>>()?;
     Some(SocketAddr::new(ip_address(words.as_flattened())?, u16::from_str_radix(port, 16).ok()?))
-}
-
-fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
-    <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
 /// Whether a socket, possibly a wildcard one, receives traffic sent to this host address.

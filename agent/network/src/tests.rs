@@ -3,6 +3,7 @@
 mod balancing;
 mod clients;
 mod coexistence;
+mod connections;
 mod dns;
 mod failover;
 mod fast_path;

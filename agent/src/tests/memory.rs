@@ -19,7 +19,7 @@ use roster_agent_containers::{
     linux::live::{LiveInput, LiveOutput},
 };
 use roster_agent_image::Archive;
-use roster_agent_network::{NetworkEndpoint, Publication};
+use roster_agent_network::{InboundConnection, NetworkEndpoint, Publication};
 use roster_model::{
     assignment::Assignment,
     cause::Cause,
@@ -56,6 +56,7 @@ struct World {
     delays: BTreeMap<&'static str, Duration>,
     prepared: Prepared,
     listening: BTreeSet<u16>,
+    connections: Vec<InboundConnection>,
     lease: Option<BootTime>,
 }
 
@@ -118,6 +119,10 @@ impl MemoryRuntime {
 
     pub(crate) fn open_port(&self, port: u16) {
         self.world().listening.insert(port);
+    }
+
+    pub(crate) fn set_connections(&self, connections: &[InboundConnection]) {
+        self.world().connections = connections.to_vec();
     }
 
     fn world(&self) -> MutexGuard<'_, World> {
@@ -289,6 +294,10 @@ impl Runtime for MemoryRuntime {
 
     async fn bound_ports(&self, _: &TaskId) -> std::io::Result<BTreeSet<u16>> {
         Ok(self.world().listening.iter().copied().collect())
+    }
+
+    async fn inbound_connections(&self, _: &TaskId) -> std::io::Result<Vec<InboundConnection>> {
+        Ok(self.world().connections.clone())
     }
 
     /// The hook `false` fails, and `hang` never returns.

@@ -12,6 +12,7 @@ use std::{
 
 use futures::{StreamExt, stream};
 use nix::sched::{CloneFlags, setns};
+use roster_agent_network::InboundConnection;
 use roster_archive::Root;
 use roster_model::{
     id::TaskId,
@@ -80,6 +81,14 @@ impl Containers {
 
     pub(in crate::linux) fn tcp_listeners(&self, task: &TaskId) -> io::Result<BTreeSet<SocketAddr>> {
         in_network_namespace(&self.init_process(task)?.1, roster_agent_network::tcp_listeners)
+    }
+
+    pub(in crate::linux) fn inbound_connections(&self, task: &TaskId) -> io::Result<Vec<InboundConnection>> {
+        let namespace = || fs::read_link("/proc/thread-self/ns/net");
+        let host = namespace()?;
+        in_network_namespace(&self.init_process(task)?.1, || {
+            if namespace()? == host { Ok(Vec::new()) } else { roster_agent_network::inbound_connections() }
+        })
     }
 
     fn init_process(&self, task: &TaskId) -> io::Result<(Running, OwnedFd)> {

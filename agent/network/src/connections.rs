@@ -1,0 +1,125 @@
+//! Finds a server's requests in flight from its TCP sockets: a client that has sent data last waits for a response.
+//!
+//! No packet is inspected, so this works with the fast path, and for requests that began before the first call.
+
+use std::{cmp::Ordering, collections::BTreeSet, io, time::Duration};
+
+use nix::libc::{AF_INET, AF_INET6};
+
+use crate::sock_diag::{self, TCP_ESTABLISHED, TCP_FIN_WAIT1, TCP_LISTEN, TcpInfo};
+
+/// The client's SYN and its first ACK.
+const HANDSHAKE_SEGMENTS: u32 = 2;
+/// Any server acknowledges the segments of a first request, which are usually its headers and its body.
+const MAX_INITIAL_ACKS: u32 = 2;
+/// Linux sends a bare ACK if there is no data to send within this time.
+const ACK_DELAY: Duration = Duration::from_millis(40);
+
+/// A connection that a client outside the network namespace has opened, and has not closed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct InboundConnection {
+    /// The server has sent nothing since the client's last data. The connection may still be in the accept queue.
+    pub awaits_response: bool,
+    /// The server has sent data at some time.
+    pub has_responded: bool,
+    /// The kernel has yet to send a part of a response.
+    pub is_sending: bool,
+    /// The time since the client's last data, or else since it connected.
+    pub request_age: Duration,
+}
+
+/// The connections to the listening ports of the calling thread's network namespace.
+pub fn inbound_connections() -> io::Result<Vec<InboundConnection>> {
+    let mut connections = Vec::new();
+    for family in [AF_INET, AF_INET6] {
+        let mut ports = BTreeSet::new();
+        sock_diag::dump(family, &[TCP_LISTEN], |listener| {
+            if !listener.local.ip().is_loopback() {
+                ports.insert(listener.local.port());
+            }
+        })?;
+        // The next dump scans the connections of the whole host.
+        if ports.is_empty() {
+            continue;
+        }
+        sock_diag::dump(family, &[TCP_ESTABLISHED, TCP_FIN_WAIT1], |socket| {
+            let is_local = socket.peer.ip() == socket.local.ip() || socket.peer.ip().to_canonical().is_loopback();
+            if ports.contains(&socket.local.port())
+                && !is_local
+                && let Some(info) = socket.info()
+            {
+                let has_request = socket.unread_bytes > 0 || has_client_sent_last(&info);
+                connections.push(InboundConnection {
+                    awaits_response: socket.state == TCP_ESTABLISHED && has_request,
+                    has_responded: info.data_segments_sent > 0,
+                    is_sending: info.unsent_bytes > 0,
+                    request_age: info.since_data_received,
+                });
+            }
+        })?;
+    }
+    Ok(connections)
+}
+
+fn has_client_sent_last(info: &TcpInfo) -> bool {
+    if info.data_segments_received == 0 || info.data_segments_sent == 0 {
+        return info.data_segments_received > 0;
+    }
+    match info.since_data_received.cmp(&info.since_data_sent) {
+        Ordering::Less => true,
+        Ordering::Greater => false,
+        // Within one tick, either the server responded or the client sent its next request. A request would have
+        // acknowledged the response.
+        Ordering::Equal if info.unacked_segments > 0 || info.since_ack_received < info.since_data_received => false,
+        Ordering::Equal => usually_waits_for_server(info),
+    }
+}
+
+/// Judges from the connection's history: a side that reacts at once sends its ACKs with data, and a slow one sends bare
+/// ACKs. Both send bare ACKs at first, so a connection counts as idle until it has had a few requests.
+fn usually_waits_for_server(info: &TcpInfo) -> bool {
+    let (received, sent) = (info.data_segments_received, info.data_segments_sent);
+    let server_acks = info.segments_sent.wrapping_sub(sent);
+    let client_acks = info.segments_received.wrapping_sub(received).saturating_sub(HANDSHAKE_SEGMENTS);
+    let is_client_fast = client_acks < sent.min(received);
+    let is_server_slow = server_acks > sent;
+    // Long responses get bare ACKs from any client.
+    let has_slow_long_responses = sent > received && server_acks >= received && received > MAX_INITIAL_ACKS;
+    is_client_fast && (is_server_slow || info.since_data_received < ACK_DELAY) || has_slow_long_responses
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn acknowledgements_decide_when_both_sides_sent_within_one_tick() {
+        let age = Duration::from_millis(500);
+        let tied = TcpInfo {
+            since_data_sent: age,
+            since_data_received: age,
+            since_ack_received: age,
+            data_segments_sent: 5,
+            data_segments_received: 5,
+            ..TcpInfo::default()
+        };
+        let slow_server = TcpInfo { segments_sent: 11, segments_received: 8, ..tied };
+        assert!(has_client_sent_last(&slow_server));
+        assert!(!has_client_sent_last(&TcpInfo { since_ack_received: age / 2, ..slow_server }));
+        let long_responses = TcpInfo { data_segments_sent: 50, segments_sent: 55, segments_received: 30, ..tied };
+        assert!(has_client_sent_last(&long_responses));
+        assert!(!has_client_sent_last(&TcpInfo { segments_sent: 6, ..slow_server }), "idle after a burst");
+        let after_one_post = TcpInfo {
+            data_segments_received: 2,
+            data_segments_sent: 1,
+            segments_sent: 3,
+            segments_received: 5,
+            ..tied
+        };
+        assert!(!has_client_sent_last(&after_one_post));
+        assert!(!has_client_sent_last(&TcpInfo { unacked_segments: 1, ..slow_server }));
+        let idle_client = TcpInfo { segments_sent: 6, segments_received: 12, ..tied };
+        assert!(!has_client_sent_last(&idle_client));
+        assert!(has_client_sent_last(&TcpInfo { since_data_sent: age * 2, ..idle_client }));
+    }
+}
