@@ -25,11 +25,11 @@ use tracing::warn;
 pub use self::report::Reporter;
 use crate::{
     clean::Leftovers,
-    hooks,
+    drain, hooks,
     reconcile::{local::Local, plan},
 };
 
-/// Time for other hosts to update their rules, and for requests in progress to complete.
+/// Time for other hosts to update their rules.
 const WITHDRAWAL_TIME: Duration = Duration::from_secs(1);
 
 /// Stops all containers while the leader is kept informed, and returns their number. `grace` overrides their own grace
@@ -108,7 +108,9 @@ pub(crate) async fn stop_all<R: Runtime>(
         for task in due {
             let spec = set.tasks.get(task).map(|assignment| &assignment.spec);
             let grace = grace.or(spec.map(|spec| spec.stop_grace_period)).unwrap_or(STOP_GRACE_PERIOD);
+            let drain_timeout = spec.map_or(Duration::ZERO, |spec| spec.drain_timeout().min(grace));
             stops.push(async move {
+                drain::wait_for_requests(runtime, task, drain_timeout).await;
                 stop(runtime, task, spec.map_or(&[], |spec| &spec.pre_stop), grace).await;
                 (task, runtime.remove(task).await)
             });

@@ -3,7 +3,7 @@
 use roster_agent_containers::{Runtime, RuntimeError};
 
 use super::{local::Done, step::Step};
-use crate::hooks;
+use crate::{drain, hooks};
 
 pub(super) async fn execute<R: Runtime>(runtime: &R, step: &Step) -> Result<Done, RuntimeError> {
     match step {
@@ -11,6 +11,10 @@ pub(super) async fn execute<R: Runtime>(runtime: &R, step: &Step) -> Result<Done
         Step::Start { assignment, endpoints } => runtime.start(assignment, endpoints).await.map(Done::Started),
         Step::PostStart { assignment } => {
             hooks::post_start(runtime, &assignment.task, &assignment.spec.post_start).await.map(|()| Done::Nothing)
+        }
+        Step::Drain { task, timeout } => {
+            drain::wait_for_requests(runtime, task, *timeout).await;
+            Ok(Done::Nothing)
         }
         Step::PreStop { task, hooks, grace, .. } => {
             hooks::pre_stop(runtime, task, hooks, *grace).await;

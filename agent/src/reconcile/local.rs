@@ -106,6 +106,10 @@ pub struct Facts {
     pub acknowledged: bool,
     /// The stop grace period of the last assignment seen, used to stop a task that has left the set.
     pub grace: Duration,
+    /// See [`TaskSpec::drain_timeout`].
+    pub drain_timeout: Duration,
+    /// The wait for its requests in flight has ended.
+    pub is_drained: bool,
     /// The `pre_stop` hooks of the last assignment seen.
     pub pre_stop: Vec<Hook>,
     /// It is a plain container: its health is only reported, and its exit code matters even if it was told to stop.
@@ -182,6 +186,8 @@ impl Default for Facts {
             is_restarting: false,
             acknowledged: false,
             grace: STOP_GRACE_PERIOD,
+            drain_timeout: Duration::ZERO,
+            is_drained: false,
             pre_stop: Vec::new(),
             is_plain: false,
         }
@@ -242,6 +248,7 @@ impl Local {
             (Verb::PostStart, Done::Nothing) => facts.post_started = true,
             (Verb::Freeze, Done::Nothing) => facts.frozen = true,
             (Verb::Thaw, Done::Nothing) => facts.frozen = false,
+            (Verb::Drain, Done::Nothing) => facts.is_drained = true,
             (Verb::Stop, Done::Nothing) => {
                 facts.frozen = false;
                 if let Some(stopping) = &mut facts.stopping {
@@ -335,6 +342,7 @@ impl Facts {
             stopping.kill_at = kill_at;
         }
         self.grace = spec.stop_grace_period;
+        self.drain_timeout = spec.drain_timeout();
         self.pre_stop.clone_from(&spec.pre_stop);
         self.is_plain = spec.plain.is_some();
     }

@@ -322,14 +322,15 @@ fn is_known_elsewhere(facts: &Facts, now: Moment) -> bool {
     forgotten_at(facts).is_some_and(|at| now.boot < at)
 }
 
-/// Stops a container: `pre_stop`, stop signal, grace period, SIGKILL. It is first removed from DNS and published ports,
-/// on other hosts too.
+/// Stops a container: connection draining, `pre_stop`, stop signal, grace period, SIGKILL. It is first removed from DNS
+/// and published ports, on other hosts too.
 fn stop(task: TaskId, why: Why, grace: Duration, facts: &Facts, now: Moment) -> Turn {
     if facts.exposed {
         return REST;
     }
     match &facts.stopping {
         None if is_known_elsewhere(facts, now) => Turn::Wait(forgotten_at(facts)),
+        None if needs_drain(&why, facts) => Turn::Step(Step::Drain { task, timeout: facts.drain_timeout }),
         None if facts.pre_stop.is_empty() || facts.frozen || grace.is_zero() => {
             Turn::Step(Step::Stop { task, why, grace })
         }
@@ -343,6 +344,11 @@ fn stop(task: TaskId, why: Why, grace: Duration, facts: &Facts, now: Moment) -> 
             _ => Turn::Step(Step::Stop { task, why: stopping.why.clone(), grace }),
         },
     }
+}
+
+/// A container that has failed or is paused would not respond.
+fn needs_drain(why: &Why, facts: &Facts) -> bool {
+    matches!(why, Why::Told(_)) && !facts.frozen && !facts.is_drained && !facts.drain_timeout.is_zero()
 }
 
 fn kill_due(stopping: &Stopping) -> BootTime {

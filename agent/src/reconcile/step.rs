@@ -42,6 +42,11 @@ pub enum Step {
     Thaw {
         task: TaskId,
     },
+    /// Waits for the requests in flight, before a planned stop.
+    Drain {
+        task: TaskId,
+        timeout: Duration,
+    },
     /// Begins a stop with the hooks, which get the grace period. `Stop` follows, with its own.
     PreStop {
         task: TaskId,
@@ -90,6 +95,7 @@ pub enum Verb {
     Publish,
     Freeze,
     Thaw,
+    Drain,
     PreStop,
     Stop,
     Kill,
@@ -120,6 +126,7 @@ impl Step {
             Step::Publish { .. } => Verb::Publish,
             Step::Freeze { .. } => Verb::Freeze,
             Step::Thaw { .. } => Verb::Thaw,
+            Step::Drain { .. } => Verb::Drain,
             Step::PreStop { .. } => Verb::PreStop,
             Step::Stop { .. } => Verb::Stop,
             Step::Kill { .. } => Verb::Kill,
@@ -141,6 +148,7 @@ impl Step {
             Step::Abandon { task }
             | Step::Freeze { task }
             | Step::Thaw { task }
+            | Step::Drain { task, .. }
             | Step::PreStop { task, .. }
             | Step::Stop { task, .. }
             | Step::Kill { task }
@@ -163,6 +171,7 @@ impl Verb {
             Verb::Publish => "publish",
             Verb::Freeze => "freeze",
             Verb::Thaw => "thaw",
+            Verb::Drain => "drain",
             Verb::PreStop => "pre_stop",
             Verb::Stop => "stop",
             Verb::Kill => "kill",

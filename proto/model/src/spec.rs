@@ -459,8 +459,15 @@ impl Default for UpdatePolicy {
 
 /// Docker's default.
 pub const STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// The upper limit of [`TaskSpec::drain_timeout`].
+pub const MAX_DRAIN_TIME: Duration = Duration::from_secs(10);
 
 impl TaskSpec {
+    /// How long a planned stop waits for requests in flight. A plain container stops at once, as in Docker.
+    pub fn drain_timeout(&self) -> Duration {
+        if self.plain.is_some() { Duration::ZERO } else { self.stop_grace_period.min(MAX_DRAIN_TIME) }
+    }
+
     /// Whether the task is only on its stack's default network, like every service that sets no `networks`.
     pub fn is_on_default_alone(&self, stack: &StackName) -> bool {
         let is_default = |it: &Connection| it.network.is_of_stack(stack, DEFAULT_NETWORK) && it.address.is_none();

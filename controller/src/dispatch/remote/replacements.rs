@@ -10,6 +10,7 @@ use roster_model::{
     assignment::PublishedPort,
     id::{NodeId, ServiceId},
     remote::{Replacement, Replacements},
+    spec::MAX_DRAIN_TIME,
     task::{Desired, Task},
 };
 
@@ -69,7 +70,7 @@ fn stop_time(state: &ClusterState, task: &Task) -> Duration {
     let has_stopped = task.status.state.is_terminal() || node.is_some_and(|node| node.has_stopped(&task.id));
     match state.task_spec(task) {
         // The hooks and the main process each get the grace period.
-        Some(spec) if !has_stopped => spec.stop_grace_period.saturating_mul(2),
+        Some(spec) if !has_stopped => spec.stop_grace_period.saturating_mul(2).saturating_add(MAX_DRAIN_TIME),
         _ => Duration::ZERO,
     }
 }

@@ -297,7 +297,11 @@ impl Host {
                 *self.restarts.entry(task.clone()).or_default() += 1;
                 self.journal.insert(task.clone(), (Some(restarts.at), None));
             }
-            Step::Abandon { .. } | Step::Forget { .. } | Step::PostStart { .. } | Step::PreStop { .. } => {}
+            Step::Abandon { .. }
+            | Step::Forget { .. }
+            | Step::PostStart { .. }
+            | Step::Drain { .. }
+            | Step::PreStop { .. } => {}
         }
         Done::Nothing
     }

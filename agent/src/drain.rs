@@ -1,0 +1,72 @@
+//! Connection draining: lets the requests in flight finish before a planned stop.
+
+use std::time::Duration;
+
+use roster_agent_containers::Runtime;
+use roster_agent_network::InboundConnection;
+use roster_model::{id::TaskId, spec::MAX_DRAIN_TIME};
+use tokio::time::{Instant, sleep};
+use tracing::info;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A client that has just connected is about to send a request. After this time, the connection is a pool's spare.
+const FIRST_REQUEST_DELAY: Duration = Duration::from_millis(500);
+/// A connection that has had no response for this long is a one-way stream or a long poll.
+const MAX_FIRST_REQUEST_AGE: Duration = Duration::from_secs(60);
+/// Kept-alive connections can bring further requests forever, so the wait for a gap between those is shorter.
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Waits until the container, which has left load balancing, has no request in flight.
+pub(crate) async fn wait_for_requests<R: Runtime>(runtime: &R, task: &TaskId, timeout: Duration) {
+    let began = Instant::now();
+    while began.elapsed() < timeout {
+        let waited = began.elapsed();
+        match runtime.inbound_connections(task).await {
+            Ok(connections) if connections.iter().any(|connection| delays_stop(connection, waited)) => {}
+            Ok(_) => return,
+            // Usually the container has exited.
+            Err(error) => return info!(%task, "cannot wait for requests in flight: {error}"),
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    if !timeout.is_zero() {
+        info!(%task, "requests are still in flight after {timeout:?}; stopping the container anyway");
+    }
+}
+
+fn delays_stop(connection: &InboundConnection, waited: Duration) -> bool {
+    let InboundConnection { awaits_response, has_responded, is_sending, request_age } = *connection;
+    if !has_responded {
+        return request_age < if awaits_response { MAX_FIRST_REQUEST_AGE } else { FIRST_REQUEST_DELAY };
+    }
+    // In some protocols, such as HTTP/2, the client can be the last to send on an idle connection.
+    let is_in_flight = is_sending || awaits_response && request_age < MAX_DRAIN_TIME;
+    // The margin covers the resolution of the age.
+    let began_before_stop = request_age + POLL_INTERVAL >= waited;
+    is_in_flight && (began_before_stop || waited < KEEP_ALIVE_TIMEOUT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{id, memory::MemoryRuntime};
+
+    #[tokio::test(start_paused = true)]
+    async fn only_requests_in_flight_delay_a_stop_and_only_until_the_timeout() {
+        for (case, awaits_response, has_responded, is_sending, age, expected) in [
+            ("a first request", true, false, false, 20, 8),
+            ("a request on a pooled connection", true, true, false, 9, 8),
+            ("a download", false, true, true, 100, 8),
+            ("a constantly busy connection", true, true, false, 0, 3),
+            ("an idle pooled connection", false, true, false, 0, 0),
+            ("an unused connection", false, false, false, 1, 0),
+            ("an idle HTTP/2 connection", true, true, false, 20, 0),
+            ("an idle one-way stream", true, false, false, 100, 0),
+        ] {
+            let (runtime, request_age, began) = (MemoryRuntime::default(), Duration::from_secs(age), Instant::now());
+            runtime.set_connections(&[InboundConnection { awaits_response, has_responded, is_sending, request_age }]);
+            wait_for_requests(&runtime, &id("a"), Duration::from_secs(8)).await;
+            assert_eq!(began.elapsed().as_secs(), expected, "{case}");
+        }
+    }
+}
