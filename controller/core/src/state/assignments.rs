@@ -1,6 +1,6 @@
 //! The assignment set: the tasks and networks that are sent to a node.
 
-use std::{collections::BTreeSet, path::Path, sync::Arc};
+use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use roster_model::{
     assignment::{Assignment, AssignmentSet, VolumeIdentity},
@@ -55,7 +55,21 @@ impl ClusterState {
             if let Some(hostname) = self.unambiguous_hostname(assignment) {
                 Arc::make_mut(&mut assignment.spec).hostname = Some(hostname);
             }
+            // Not for a task that may still start: a singleton's fencing counts on the period of its own spec.
+            if assignment.desired != Desired::Run
+                && service.container.is_none()
+                && let Some(grace) = self.tasks.get(&assignment.task).and_then(|task| self.stop_grace_period(task))
+                && grace > assignment.spec.stop_grace_period
+            {
+                Arc::make_mut(&mut assignment.spec).stop_grace_period = grace;
+            }
         }
+    }
+
+    /// The longer of the task's own period and its service's, so that the update that raises it cuts no work short.
+    pub fn stop_grace_period(&self, task: &Task) -> Option<Duration> {
+        let latest = self.services.get(&task.service)?.spec.task.stop_grace_period;
+        Some(self.task_spec(task)?.stop_grace_period.max(latest))
     }
 
     /// Another host name for a replica whose default, such as `nats-1`, would hide a service of its stack.

@@ -68,9 +68,9 @@ impl Interruptions {
 fn stop_time(state: &ClusterState, task: &Task) -> Duration {
     let node = task.node.as_ref().and_then(|node| state.nodes.get(node));
     let has_stopped = task.status.state.is_terminal() || node.is_some_and(|node| node.has_stopped(&task.id));
-    match state.task_spec(task) {
+    match state.stop_grace_period(task) {
         // The hooks and the main process each get the grace period.
-        Some(spec) if !has_stopped => spec.stop_grace_period.saturating_mul(2).saturating_add(MAX_DRAIN_TIME),
+        Some(grace) if !has_stopped => grace.saturating_mul(2).saturating_add(MAX_DRAIN_TIME),
         _ => Duration::ZERO,
     }
 }
