@@ -134,8 +134,8 @@ async fn stop<R: Runtime>(runtime: &R, task: &TaskId, pre_stop: &[Hook], grace: 
         return;
     }
     hooks::pre_stop(runtime, task, pre_stop, grace).await;
-    if runtime.stop(task).await.is_ok() {
-        _ = tokio::time::timeout(grace, runtime.ended(task)).await;
+    if runtime.stop(task).await.is_ok() && tokio::time::timeout(grace, runtime.ended(task)).await.is_err() {
+        warn!(%task, "the container did not exit within its grace period of {grace:?}, and is killed");
     }
 }
 

@@ -557,7 +557,10 @@ pub fn ended_status(desired_stop: Option<&StopReason>, facts: &Facts, ended: &En
         (None, Some(failure)) => (TaskState::Failed, failure),
         (None, None) => by_exit(ended),
     };
-    last_status(state, cause, ended.at, facts)
+    let was_killed = facts.stopping.as_ref().is_some_and(|stopping| stopping.killed.is_some());
+    // A period of zero asks for the kill, and the other causes already show a failure or the signal.
+    let needs_warning = was_killed && !facts.grace.is_zero() && matches!(cause, Cause::Stopped { .. });
+    TaskStatus { killed_after: needs_warning.then_some(facts.grace), ..last_status(state, cause, ended.at, facts) }
 }
 
 fn by_exit(ended: &Ended) -> (TaskState, Cause) {

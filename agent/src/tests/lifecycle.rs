@@ -102,6 +102,7 @@ async fn a_stop_is_signal_grace_kill() {
     for name in ["a", "b"] {
         let status = bench.controller.until_task(&id(name), |status| status.state == TaskState::Shutdown).await;
         assert_eq!(status.cause, Some(Cause::Stopped { reason: StopReason::ScaledDown }));
+        assert_eq!(status.killed_after, (name == "a").then_some(Duration::from_millis(60)));
     }
     assert_eq!(bench.calls("kill"), ["kill a"], "b went at the signal");
     agent.stop().await;

@@ -130,6 +130,9 @@ pub struct TaskStatus {
     /// A user has sent it a signal to terminate, so exit code 0 is no completion. Only the controllers know this.
     #[serde(default, skip_serializing_if = "is_default")]
     pub was_signaled: bool,
+    /// The grace period after which its agent killed it. Only in reports: the controllers turn it into an event.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub killed_after: Option<Duration>,
 }
 
 /// Why a running task is not up, although it may be able to serve.
@@ -339,6 +342,7 @@ impl TaskStatus {
             impairment: None,
             handling: Handling::NoTraffic,
             was_signaled: false,
+            killed_after: None,
         }
     }
 

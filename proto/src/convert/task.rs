@@ -151,6 +151,7 @@ impl From<TaskStatus> for wire::TaskStatus {
             flapping: status.flapping,
             oom_kills: status.oom_kills,
             healthy_for: status.healthy_for.map(micros),
+            killed_after: status.killed_after.map(micros),
             is_listening: status.is_listening,
             data_left_behind: status
                 .data_left_behind
@@ -174,6 +175,7 @@ impl TryFrom<wire::TaskStatus> for TaskStatus {
             impairment: status.impairment().try_into().ok(),
             handling: Handling::default(),
             was_signaled: false,
+            killed_after: status.killed_after.map(Duration::from_micros),
             listeners: optional("listeners", status.listeners)?.map(Box::new),
             state: enumeration::<wire::TaskState, _>("state", status.state)?,
             since: Timestamp(status.since),

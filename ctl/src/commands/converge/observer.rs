@@ -231,21 +231,21 @@ async fn notes(client: &Client, seen: &Seen) -> Notes {
         }
     }
     for task in seen.tasks.iter().filter(|task| !task.status.state.is_terminal()) {
-        if let Some((topic, text)) = task_note(task) {
+        let has_init = seen.services.iter().any(|view| view.id == task.service && view.spec.task.init);
+        if let Some((topic, text)) = task_note(task, has_init) {
             notes.entry((task.service.clone(), topic)).or_insert(text);
         }
     }
     notes
 }
 
-fn task_note(task: &Task) -> Option<(Topic, String)> {
+fn task_note(task: &Task, has_init: bool) -> Option<(Topic, String)> {
     let (name, cause) = (task.name(), task.status.cause.as_ref()?);
     let topic = match cause {
         Cause::Stopping { .. } => {
-            return Some((
-                Topic::Stop,
-                format!("{name} is still stopping. If its program ignores SIGTERM, set `init: true`."),
-            ));
+            let hint = if has_init { "" } else { " If its program ignores SIGTERM, set `init: true`." };
+            let text = format!("{name} is still stopping, and is killed after its `stop_grace_period`.{hint}");
+            return Some((Topic::Stop, text));
         }
         Cause::Unhealthy { .. } => Topic::Probe,
         Cause::NoNode { .. }

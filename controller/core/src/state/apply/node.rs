@@ -350,6 +350,7 @@ impl Edit<'_> {
             impairment,
             handling: if impairment.is_some() { task.status.handling } else { Handling::default() },
             was_signaled: task.status.was_signaled,
+            killed_after: None,
             oom_kills,
             local_restarts,
             healthy_for,
@@ -399,6 +400,16 @@ impl Edit<'_> {
             self.emit_task(health_action(next.status.health), &next, || {
                 format!("{} is {} on {node}", next.name(), next.status.health)
             });
+        }
+        if let Some(grace) = report.status.killed_after
+            && self.state.controllers_support(CONVERGENCE)
+        {
+            let message = format!(
+                "{} was killed on {node}, because it did not exit within its stop_grace_period of {}s",
+                next.name(),
+                grace.as_secs_f64()
+            );
+            self.emit_task_with_cause(Action::Warn, &next, || message, None);
         }
         if oom_kills > before.oom_kills {
             self.emit_task(Action::Oom, &next, || {
