@@ -9,7 +9,9 @@
 //!   addresses on networks; without any, a change of backends needs no scan of conntrack.
 //! - `refuse`: immediately rejects traffic to a virtual address that has no backends. TCP gets a reset, because the kernel
 //!   limits the rate of ICMP errors. A new connection to an address that has backends gets here only at the moment
-//!   when the table is replaced. It is dropped, so that its client retransmits.
+//!   when the table is replaced. It is dropped, so that its client retransmits. A connection to an address without a
+//!   container is reset too, but only on the client's host, which knows whether another backend can take it.
+//! - `prohibit`: rejects what `forward` does not allow, again with a reset for TCP.
 //! - `zones`: a client may connect to two hosts from the same port, and both may forward to the same container.
 //!   Conntrack zones distinguish these connections by the host that they came through, and the second gets another
 //!   port.

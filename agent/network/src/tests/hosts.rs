@@ -225,7 +225,10 @@ add rule ip closed input udp dport 7640 drop";
         stage.0.replicas.retain(|replica| &*replica.name != "web.1");
         stage.0.remote_hosts.ways.clear();
         second.apply_directory(&stage.0).await.unwrap();
-        assert_eq!(asks(&client, WEB, 80).unwrap_err(), io::ErrorKind::HostUnreachable);
+        // More connections than the kernel would send ICMP errors for.
+        for _ in 0..30 {
+            assert_eq!(asks(&client, WEB, 80).unwrap_err(), io::ErrorKind::ConnectionRefused);
+        }
 
         // All entries of a host that leaves are removed, even if some were already missing.
         within(&router, || run("ip rule delete priority 2"));

@@ -148,7 +148,7 @@ fn those_that_share_a_network_reach_each_other_whatever_the_hosts_firewall() {
                             let seen = format!("10.201.{}.{own}", number(on));
                             assert_eq!(answer, Ok((to.to_owned(), seen)), "{from} to {to} on {on}");
                         }
-                        None => assert_eq!(answer, Err(io::ErrorKind::HostUnreachable), "{from} to {to} on {on}"),
+                        None => assert_eq!(answer, Err(io::ErrorKind::ConnectionRefused), "{from} to {to} on {on}"),
                     }
                 }
             }

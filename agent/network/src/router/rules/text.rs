@@ -22,8 +22,12 @@ use crate::{
 };
 
 const DNS_QUERY: &str = "meta l4proto { tcp, udp } th dport 53";
+const NO_ROUTE: &str = "fib daddr oif missing fib daddr type != local";
+/// A reset for any other segment, such as one that conntrack finds invalid, could end a working connection.
+const RESET_SYN: &str = "tcp flags & (syn | ack) == syn reject with tcp reset";
 /// The chains that both IP versions declare.
-const BASE_CHAINS: [&str; 7] = ["zones", "way_back", "choose", "refuse", "forward", "input", "postrouting"];
+const FIXED_CHAINS: [&str; 8] =
+    ["zones", "way_back", "choose", "refuse", "prohibit", "forward", "input", "postrouting"];
 
 impl Table {
     /// A batch that replaces the whole table.
@@ -97,27 +101,33 @@ table {ip} {TABLE} {{
   ct state new {ip} daddr @served drop
   {ip} daddr @virtual meta l4proto tcp reject with tcp reset
   {ip} daddr @virtual reject
+  ct state new iifname != {TUNNEL} {ip} daddr . {ip} daddr @together {NO_ROUTE} {RESET_SYN}
+ }}
+ chain prohibit {{
+  {RESET_SYN}
+  reject with {icmp} admin-prohibited
  }}
  chain forward {{ type filter hook forward priority 0;
 {offer}  ct state established,related accept
   iifname {TUNNEL} oifname != {UPLINK} accept
-  iifname {TUNNEL} reject with {icmp} admin-prohibited
-  oifname {UPLINK} {ip} saddr @internal reject with {icmp} admin-prohibited
+  iifname {TUNNEL} goto prohibit
+  oifname {UPLINK} {ip} saddr @internal goto prohibit
   oifname {UPLINK} {ip} daddr {host} accept
-  oifname {UPLINK} {ip} daddr {uplink} reject with {icmp} admin-prohibited
+  oifname {UPLINK} {ip} daddr {uplink} goto prohibit
   oifname {UPLINK} accept
   iifname {UPLINK} {ip} saddr {host} accept
-  iifname {UPLINK} {ip} saddr {uplink} reject with {icmp} admin-prohibited
-  iifname {UPLINK} {ip} daddr @internal reject with {icmp} admin-prohibited
+  iifname {UPLINK} {ip} saddr {uplink} goto prohibit
+  iifname {UPLINK} {ip} daddr @internal goto prohibit
   iifname {UPLINK} accept
   {ip} saddr . {ip} saddr != @together drop
   {ip} saddr . {ip} daddr @together accept
-  reject with {icmp} admin-prohibited
+  goto prohibit
  }}
  chain input {{ type filter hook input priority 0;
   ct state established,related accept
   meta l4proto {icmp_protocol} accept
-{own_ports}  reject
+{own_ports}  {RESET_SYN}
+  reject
  }}
  chain postrouting {{ type nat hook postrouting priority 100;
   oifname {UPLINK} {ip} saddr != {uplink} masquerade
@@ -135,7 +145,7 @@ table {ip} {TABLE} {{
             return self.change(next);
         }
         let ip = self.spelling.ip;
-        let chains = BASE_CHAINS.into_iter().chain(self.host.is_ipv6().then_some("guard"));
+        let chains = FIXED_CHAINS.into_iter().chain(self.host.is_ipv6().then_some("guard"));
         let mut text: String = chains.map(|chain| format!("flush chain {ip} {TABLE} {chain}\n")).collect();
         text.extend(["together", "gateways", "internal"].map(|set| format!("delete set {ip} {TABLE} {set}\n")));
         let kept = Self { together: BTreeSet::new(), gateways: BTreeSet::new(), ..self.clone() };
