@@ -128,7 +128,7 @@ impl Firewall {
     /// Allows only these hosts to send to the tunnel.
     pub(crate) async fn allow_tunnel_hosts(&self, remote_hosts: &RemoteHosts) -> Result<(), NetworkError> {
         let rules = &mut *self.rules.lock().await;
-        rules.shared.start_position = nft::nat::start_position(remote_hosts);
+        rules.shared.start_position = nft::nat::StartPosition::new(remote_hosts);
         let is_needed = remote_hosts.own.is_some() || rules.hosts.is_some();
         let hosts = TunnelPeers { port: remote_hosts.port, hosts: remote_hosts.hosts.keys().copied().collect_set() };
         if !is_needed || rules.hosts.as_ref() == Some(&hosts) {

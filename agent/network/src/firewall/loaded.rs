@@ -30,8 +30,8 @@ pub(super) enum Found {
 pub(super) struct Shared {
     /// The number of ruleset generations that loading the tables has created.
     own_changes: u32,
-    /// See [`nft::nat::start_position`]. It takes effect when a port's chain is next written.
-    pub(super) start_position: usize,
+    /// A change takes effect when a port's chain is next written.
+    pub(super) start_position: nft::nat::StartPosition,
 }
 
 /// The rules of one table, as they were loaded last.

@@ -30,19 +30,33 @@ pub(crate) enum Nat {
     Drop,
 }
 
-/// Where this host's round robin starts: its index among the cluster's hosts. If all started at the same backend, that
-/// one would get the first connection through every host.
-pub(crate) fn start_position(remote_hosts: &RemoteHosts) -> usize {
-    remote_hosts.own.map_or(0, |own| remote_hosts.hosts.range(..own).count())
+/// Where this host's round robins start. The hosts start evenly apart, so that their first connections reach different
+/// backends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct StartPosition {
+    host_index: usize,
+    other_hosts: usize,
+}
+
+impl StartPosition {
+    pub(crate) fn new(remote_hosts: &RemoteHosts) -> Self {
+        let host_index = remote_hosts.own.map_or(0, |own| remote_hosts.hosts.range(..own).count());
+        Self { host_index, other_hosts: remote_hosts.hosts.len() }
+    }
+
+    fn first_backend(self, backends: usize) -> usize {
+        let hosts = self.other_hosts + 1;
+        if backends < hosts { self.host_index % backends } else { self.host_index * backends / hosts }
+    }
 }
 
 impl Nat {
     /// The statements that send a connection to one of the backends, one for each rule. Without backends, it waits.
-    pub(crate) fn balance(mut backends: Vec<Backend>, affinity: bool, start_position: usize) -> Vec<Self> {
+    pub(crate) fn balance(mut backends: Vec<Backend>, affinity: bool, start_position: StartPosition) -> Vec<Self> {
         if backends.len() < 2 {
             return vec![backends.pop().map_or(Self::Drop, Self::To)];
         }
-        let first = if affinity { 0 } else { start_position % backends.len() };
+        let first = if affinity { 0 } else { start_position.first_backend(backends.len()) };
         backends.rotate_left(first);
         let fallback = Self::To(backends[0]);
         vec![Self::Balance { backends, affinity }, fallback]
@@ -78,5 +92,17 @@ impl fmt::Display for Nat {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_start_evenly_apart() {
+        let starts =
+            |backends| [0, 1, 2].map(|host_index| StartPosition { host_index, other_hosts: 2 }.first_backend(backends));
+        assert_eq!([2, 3, 8, 12].map(starts), [[0, 1, 0], [0, 1, 2], [0, 2, 5], [0, 4, 8]]);
     }
 }

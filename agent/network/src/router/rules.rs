@@ -87,8 +87,8 @@ struct Table {
     own: Option<IpAddr>,
     /// The other hosts.
     hosts: BTreeSet<Ipv4Addr>,
-    /// See [`nat::start_position`]. It takes effect when an address's chain is next written.
-    start_position: usize,
+    /// A change takes effect when an address's chain is next written.
+    start_position: nat::StartPosition,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -231,7 +231,7 @@ impl Table {
     ) -> Self {
         let hosts = remote_hosts.hosts.keys().copied().collect_set();
         let (together, internal, targets) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
-        let (gateways, start_position) = (BTreeSet::new(), nat::start_position(remote_hosts));
+        let (gateways, start_position) = (BTreeSet::new(), nat::StartPosition::new(remote_hosts));
         Self { spelling, host, uplink, together, internal, gateways, targets, own, hosts, start_position }
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     netfilter::IPV4,
     nft::{
         batch::{self, Batch},
-        nat::{Backend, Nat},
+        nat::{Backend, Nat, StartPosition},
     },
 };
 
@@ -122,7 +122,7 @@ impl Action {
         Self::Dnat { backends, affinity }
     }
 
-    fn statements(&self, start_position: usize) -> Vec<Nat> {
+    fn statements(&self, start_position: StartPosition) -> Vec<Nat> {
         match self {
             Self::Dnat { backends, affinity } => Nat::balance(backends.clone(), *affinity, start_position),
             Self::Redirect(port) => vec![Nat::Redirect(*port)],
@@ -142,7 +142,7 @@ impl<'a> Change<'a> {
     }
 
     /// `None`: more than the ports changes.
-    pub(crate) fn batch(&self, start_position: usize) -> Option<Batch> {
+    pub(crate) fn batch(&self, start_position: StartPosition) -> Option<Batch> {
         if self.reloads_fixed {
             return None;
         }
@@ -170,7 +170,7 @@ impl<'a> Change<'a> {
     }
 
     /// The commands for nft. They always reload the fixed rules.
-    pub(crate) fn text(&self, start_position: usize) -> String {
+    pub(crate) fn text(&self, start_position: StartPosition) -> String {
         let (ip, address) = if self.rules.family == IPV4 { ("ip", "ipv4_addr") } else { ("ip6", "ipv6_addr") };
         let table = format!("{ip} {}", self.rules.table);
         let mut text = self.rules.fixed.clone();

@@ -27,7 +27,7 @@ fn publication(host_ip: Option<[u8; 4]>, port: u16, protocol: Protocol, backends
 
 /// The commands that create the table.
 fn commands(rules: &Ruleset) -> String {
-    rules.reload(BTreeSet::new(), rules.elements(|_| Ok(BTreeMap::new())).unwrap()).text(0)
+    rules.reload(BTreeSet::new(), rules.elements(|_| Ok(BTreeMap::new())).unwrap()).text(Default::default())
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn the_kernel_takes_a_change_of_ports_as_nft_would_have_made_it() {
             nft::load(&commands(&before)).await.unwrap();
             for ports in &stages {
                 let after = render(ports);
-                before.change(&after).unwrap().batch(0).unwrap().commit(&netfilter).unwrap();
+                before.change(&after).unwrap().batch(Default::default()).unwrap().commit(&netfilter).unwrap();
                 let changed = sorted_ruleset();
                 run("nft flush ruleset");
                 nft::load(&commands(&after)).await.unwrap();
