@@ -1,5 +1,7 @@
 //! What an experiment requires of its nodes, and in which state it leaves them.
 
+use std::fs;
+
 use nix::sys::signal::Signal;
 use roster_tests::{drive::Rctl, experiment::Experiment, lab::cluster::TestCluster, wait};
 
@@ -93,5 +95,31 @@ fn the_experiments_own_faults_and_links_exclude_no_run() {
     );
     let runs = experiment.results.table("runs.csv");
     assert!(runs.len() == 2 && runs.iter().all(|run| run["valid"] == "true"), "{runs:?}");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_replica_that_a_label_moves_excludes_a_run() {
+    let cluster = TestCluster::up(2, 1);
+    cluster.spec(
+        "services:
+  web: {image: roster-hello, init: true, deploy: {replicas: 2, placement: {constraints: [node.labels.web != off]}}}
+  bench: {image: roster-hello, init: true, command: sh -c 'until test -e /finish; do sleep 0.1; done'}",
+    );
+    let experiment = Experiment::new(&cluster, "results");
+    let running = experiment.spawn("spec: spec.yaml\nload: {service: bench}");
+    cluster.until_running(3);
+    cluster.ok(&["node", "label", "h2", "web=off"]);
+    cluster.until_tasks("web to leave h2", 3, |task| task["name"] == "bench.1" || task["node"] == "h1");
+    wait::within(wait::TIMEOUT * 2, "the run and its repetition", || {
+        // This fails between the runs.
+        let finished = cluster.rctl(&["exec", "bench.1", "touch", "/finish"]);
+        let table = fs::read_to_string(experiment.results.0.join("runs.csv")).unwrap_or_default();
+        if table.lines().count() > 2 { Ok(()) } else { Err((table, finished)) }
+    });
+    assert_eq!(running.wait(), Some(0));
+    let runs = experiment.results.table("runs.csv");
+    assert!(runs[0]["doubts"].contains("leaves its node") && runs[1]["valid"] == "true", "{runs:?}");
     cluster.down();
 }

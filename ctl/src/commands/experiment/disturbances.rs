@@ -1,17 +1,19 @@
 //! Finds what disturbed a run: changes to the stack's tasks or nodes, and faults, that the experiment did not cause.
 //!
-//! An outside cause excludes the run. A replica that fails without one may be the finding, so it only gets a remark.
+//! An outside cause excludes the run, and so does any start or stop that the experiment cannot explain. A replica that
+//! fails by itself may be the finding, so it only gets a remark.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use roster_experiment_file::{Fault as Planned, PlannedFault};
 use roster_model::{
-    cause::Cause,
+    cause::{Cause, StopReason},
     event::Action,
     fault::{Fault, What},
-    id::{ServiceId, ServiceName, Version},
+    id::{ServiceId, ServiceName, Slot, TaskId, Version},
     report::{Event, Subject},
     spec::{RestartCondition, StackSpec},
+    task::Desired,
 };
 
 use super::observation::Observation;
@@ -52,6 +54,9 @@ impl History<'_> {
                 silent.filter(|node| self.uses_node(node)).map(|node| format!("node {node} stopped responding")),
             );
         }
+        if causes.is_empty() {
+            causes.extend(self.unexplained_changes().map(describe));
+        }
         causes.iter().take(MAX_CAUSES).map(|cause| clean(&format!("disturbed from outside: {cause}"))).collect()
     }
 
@@ -83,6 +88,70 @@ impl History<'_> {
     /// The events for the run's timeline.
     pub(super) fn relevant_events(&self) -> impl Iterator<Item = &Event> {
         self.events.iter().filter(|event| self.is_about_stack(event) || self.has_outside_cause(event))
+    }
+
+    /// The decisions to start or stop a replica that follow from nothing that the experiment or its stack did.
+    fn unexplained_changes(&self) -> impl Iterator<Item = &Event> {
+        // These faults can move any replica, also when they end.
+        let moves_replicas = self.network_faults().next().is_some()
+            || self.planned.iter().any(|fault| matches!(fault.what, Planned::Drain(_)));
+        self.events.iter().filter(move |event| {
+            let Subject::Task { task, service, slot } = &event.subject else { return false };
+            match event.action {
+                _ if moves_replicas || !self.is_about_stack(event) => false,
+                Some(Action::Assign) => {
+                    !self.changes_itself(service, event.version) && !self.was_vacant(service, slot, event.version)
+                }
+                // The end of a stop, whose beginning has its own event.
+                Some(Action::Stop) if matches!(event.cause, Some(Cause::Stopped { .. })) => false,
+                Some(Action::Stop) => match self.stop_reason(task) {
+                    Some(StopReason::Moved) => true,
+                    // It follows the container whose namespaces it shares.
+                    Some(StopReason::Severed) => false,
+                    _ => !self.changes_itself(service, event.version),
+                },
+                _ => false,
+            }
+        })
+    }
+
+    /// Whether the service's own settings start and stop replicas, or a request of the experiment up to `version` does.
+    fn changes_itself(&self, id: &ServiceId, version: Version) -> bool {
+        let spec = self.stack.services.get(&id.name);
+        if spec.is_some_and(|spec| spec.autoscale.is_some() || spec.is_job()) {
+            return true;
+        }
+        self.stack_events_until(version).any(|event| {
+            let (Subject::Service { service } | Subject::Task { service, .. }) = &event.subject else { return false };
+            let is_dependency = spec.is_some_and(|spec| spec.depends_on.contains_key(&service.name));
+            (service == id || is_dependency) && self.is_requested(event)
+        })
+    }
+
+    /// Whether the replica needed a container, because its last one had ended or it was not yet up when the run began.
+    fn was_vacant(&self, id: &ServiceId, slot: &Slot, version: Version) -> bool {
+        let tasks = self.start.tasks.iter().filter(|task| task.service == *id && task.slot == *slot);
+        tasks.max_by_key(|task| task.created).is_some_and(|task| !task.is_up())
+            || self.stack_events_until(version).any(|event| {
+                matches!(event.action, Some(Action::Fail | Action::Complete | Action::Oom | Action::Stop))
+                    && matches!(&event.subject, Subject::Task { service, slot: own, .. } if service == id && own == slot)
+            })
+    }
+
+    fn stop_reason(&self, id: &TaskId) -> Option<&StopReason> {
+        if let Some(task) = self.end.tasks.iter().find(|task| task.id == *id)
+            && let Desired::Stop(reason) = &task.desired
+        {
+            return Some(reason);
+        }
+        self.events.iter().find_map(|event| match (&event.subject, &event.cause) {
+            (Subject::Task { task, .. }, Some(Cause::Stopped { reason })) if task == id => Some(reason),
+            _ => None,
+        })
+    }
+
+    fn stack_events_until(&self, version: Version) -> impl Iterator<Item = &Event> {
+        self.events.iter().filter(move |event| event.version <= version && self.is_about_stack(event))
     }
 
     fn has_outside_cause(&self, event: &Event) -> bool {
