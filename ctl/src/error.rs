@@ -14,6 +14,9 @@ pub enum Error {
     Connection(roster_client::Error),
     #[error("{0}")]
     Refused(String),
+    /// The cluster cannot serve the call now, or the connection broke during it.
+    #[error("{0}")]
+    Unavailable(String),
     #[error("the connection broke, and the program in the container was killed: {0}")]
     BrokenOff(String),
     /// The requested object does not exist.
@@ -59,6 +62,11 @@ impl Error {
         }
     }
 
+    /// Whether a restart of a daemon or an election can be the cause.
+    pub fn is_connection_loss(&self) -> bool {
+        matches!(self, Error::Connection(_) | Error::Unavailable(_) | Error::BrokenOff(_))
+    }
+
     pub fn io(what: impl Into<String>, source: io::Error) -> Self {
         Error::Io { what: what.into(), source }
     }
@@ -81,7 +89,9 @@ impl From<tonic::Status> for Error {
         match status.code() {
             tonic::Code::NotFound => Error::NotFound(message),
             tonic::Code::Aborted => Error::Stale(message),
-            tonic::Code::Unavailable => Error::Refused(format!("temporarily unavailable: {message}")),
+            tonic::Code::Unavailable => Error::Unavailable(format!("temporarily unavailable: {message}")),
+            // Only a status that this process made from a transport error has a source.
+            _ if std::error::Error::source(&status).is_some() => Error::Unavailable(message),
             _ if message.is_empty() => Error::Refused(format!("the controller refused: {}", status.code())),
             _ => Error::Refused(message),
         }

@@ -14,7 +14,14 @@ use crate::{error::Error, render};
 /// The text of a command's error, with the local daemons' problems if they may have caused it.
 pub fn explain(error: &Error, options: &ConnectOptions) -> String {
     let text = render::error(error);
-    if !matches!(error, Error::Connection(_) | Error::Refused(_) | Error::NotConverged { .. } | Error::Missed(_)) {
+    if !matches!(
+        error,
+        Error::Connection(_)
+            | Error::Refused(_)
+            | Error::Unavailable(_)
+            | Error::NotConverged { .. }
+            | Error::Missed(_)
+    ) {
         return format!("{text}\n");
     }
     let text = match (error, controller_exit(options)) {

@@ -281,7 +281,7 @@ async fn run_all(
             );
             runs.push(run);
             progress.now("removing the stack");
-            let cleared = driver.clear(plan.stack.as_str()).await;
+            let cleared = driver.clear_when_reachable(plan.stack.as_str(), progress).await;
             if is_repeated {
                 remaining.add(next.kind, plan.estimate(next).end);
             }
@@ -361,6 +361,7 @@ fn result(experiment: &Experiment, run: &Run) -> String {
     let failed: u64 = seconds().flat_map(|second| second.errors.values()).sum();
     let failures = format!("{failed} of {} requests failed", seconds().map(|second| second.sent).sum::<u64>());
     match (run.kind, run.capacity) {
+        _ if run.has_outside_cause && run.steps.is_empty() => "interrupted".to_owned(),
         (Kind::Capacity, Some(capacity)) => format!("{capacity:.1} requests per second"),
         (Kind::Capacity, None) => "the limit was missed at every rate".to_owned(),
         (Kind::Own | Kind::CustomFaults, _) => {

@@ -99,7 +99,7 @@ pub(super) async fn build_services(
         )
         .await;
         let built = built.map_err(|error| match error {
-            Error::Refused(words) => Error::Refused(format!("service {service}: {words}")),
+            Error::Refused(words) | Error::Unavailable(words) => Error::Refused(format!("service {service}: {words}")),
             error => error,
         })?;
         warn_of(&built.problems);

@@ -1,6 +1,6 @@
 //! What `rctl experiment` accepts as a result, and how it stops. These tests do not depend on the machine's speed.
 
-use std::{fs, time::Duration};
+use std::{fs, os::unix::fs::PermissionsExt, time::Duration};
 
 use nix::sys::signal::Signal;
 use roster_tests::{
@@ -321,5 +321,29 @@ volumes: {data: {}}
     cluster.spec(&spec.replace("CODE", "0"));
     experiment.run(BENCH, 0, &["worker.1 exited under the load"]);
     assert_eq!(number(&experiment.results.table("runs.csv")[0]["tps"]), 1.0);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_run_is_repeated_after_a_restart_of_the_controller() {
+    let mut cluster = Cluster::start();
+    let control = cluster.path("control");
+    fs::create_dir(&control).unwrap();
+    let page =
+        "#!/bin/sh\ntouch requested\nuntil [ -e finish ]; do sleep 0.1; done\nprintf 'Connection: close\\r\\n\\r\\n'";
+    fs::write(control.join("page"), page).unwrap();
+    fs::set_permissions(control.join("page"), fs::Permissions::from_mode(0o755)).unwrap();
+    cluster.spec(&WEB.replace("init: true", &format!("init: true, volumes: ['{}:/www/cgi-bin']", control.display())));
+    let running = Experiment::new(&cluster, "results").spawn(
+        "spec: spec.yaml\nload: {url: 'http://web:8080/cgi-bin/page', rate: 5, timeout: 60s}\nwarm_up: 500ms\nstep: 1s",
+    );
+    wait::until("the first request", || fs::metadata(control.join("requested")));
+    cluster.kill_controller();
+    fs::write(control.join("finish"), "").unwrap();
+    cluster.start_controller();
+    assert_eq!(running.wait(), Some(0));
+    let runs = Experiment::new(&cluster, "results").results.table("runs.csv");
+    assert!(runs[0]["doubts"].contains("became unreachable") && runs.last().unwrap()["valid"] == "true", "{runs:?}");
     cluster.down();
 }

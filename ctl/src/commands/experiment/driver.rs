@@ -46,10 +46,14 @@ use crate::{
     cli::Waiting,
     commands::{apply, converge, volume},
     error::Error,
+    render::table::clean,
+    retry::Retry,
 };
 
 /// Timeout for a stack to be removed, and the default for it to come up.
 const STACK_TIMEOUT: Duration = Duration::from_secs(3 * 60);
+/// How long the cluster may be unreachable before the experiment stops.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3 * 60);
 /// A replica without a healthcheck counts as up after running this long.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
@@ -66,6 +70,22 @@ pub(super) struct Driver<'a> {
 impl Driver<'_> {
     /// Leaves the stack deployed. `before`: the earlier runs, from which a run with faults derives its rate.
     pub(super) async fn run(
+        &self,
+        planned: &Planned,
+        before: &[Run],
+        combination: &Combination,
+        progress: &Progress,
+    ) -> Result<Run, Error> {
+        match self.try_run(planned, before, combination, progress).await {
+            Err(error) if error.is_connection_loss() => {
+                let doubt = clean(&format!("disturbed from outside: a controller or node became unreachable: {error}"));
+                Ok(Run { doubts: vec![doubt], has_outside_cause: true, ..empty_run(planned, before) })
+            }
+            result => result,
+        }
+    }
+
+    async fn try_run(
         &self,
         planned: &Planned,
         before: &[Run],
@@ -90,25 +110,8 @@ impl Driver<'_> {
             Load::Http(_) => self.deploy(stack, timeout).await?,
             Load::Own(_) => self.deploy(&without_load(stack, load_service), timeout).await?,
         }
-        let mut run = Run {
-            number: before.last().map_or(0, |run| run.number) + 1,
-            repetition: planned.repetition,
-            cell: planned.cell.clone(),
-            kind: planned.kind,
-            begun: Timestamp::now(),
-            steps: Vec::new(),
-            capacity: None,
-            passed_rate: None,
-            method: METHOD,
-            metrics: Default::default(),
-            events: Vec::new(),
-            faults: Vec::new(),
-            output: None,
-            doubts: Vec::new(),
-            remarks: Vec::new(),
-            has_outside_cause: false,
-            disturbances: Vec::from_iter(lost_nodes.iter().map(|node| format!("node {node} was no longer available"))),
-        };
+        let mut run = empty_run(planned, before);
+        run.disturbances.extend(lost_nodes.iter().map(|node| format!("node {node} was no longer available")));
         let start = Observation::read(options, &stack.name).await?;
         let mut load_version = None;
         let load = async {
@@ -356,6 +359,19 @@ impl Driver<'_> {
         ended.and(removed)
     }
 
+    /// Like [`Self::clear`], but waits for a controller that is restarting.
+    pub(super) async fn clear_when_reachable(&self, stack: &str, progress: &Progress) -> Result<(), Error> {
+        let retry = Retry::new(RECONNECT_TIMEOUT, Duration::from_secs(1));
+        loop {
+            match self.clear(stack).await {
+                Err(error) if error.is_connection_loss() && retry.again().await => {
+                    progress.warn_once(format!("waiting up to {} for a controller", HumanDuration(RECONNECT_TIMEOUT)));
+                }
+                result => return result,
+            }
+        }
+    }
+
     /// Removes the stack if it exists, and the volumes of earlier runs.
     async fn remove(&self, stack: &str) -> Result<(), Error> {
         let filter = lookup::by_stack(Some(stack.to_owned()));
@@ -395,5 +411,27 @@ impl Driver<'_> {
             volumes.remove(wire::RemoveVolumesRequest { names, force: false }).await?;
         }
         Ok(())
+    }
+}
+
+fn empty_run(planned: &Planned, before: &[Run]) -> Run {
+    Run {
+        number: before.last().map_or(0, |run| run.number) + 1,
+        repetition: planned.repetition,
+        cell: planned.cell.clone(),
+        kind: planned.kind,
+        begun: Timestamp::now(),
+        steps: Vec::new(),
+        capacity: None,
+        passed_rate: None,
+        method: METHOD,
+        metrics: Default::default(),
+        events: Vec::new(),
+        faults: Vec::new(),
+        output: None,
+        doubts: Vec::new(),
+        remarks: Vec::new(),
+        has_outside_cause: false,
+        disturbances: Vec::new(),
     }
 }

@@ -91,7 +91,10 @@ impl Undo {
         let requests = self.faults.borrow().clone();
         let faults: Vec<Fault> = join_all(requests).await.into_iter().flatten().collect();
         let ended = join_all(faults.iter().map(|fault| end(options, fault))).await;
-        self.faults.borrow_mut().clear();
+        // Otherwise the next call ends them.
+        if !ended.iter().any(|result| result.as_ref().is_err_and(Error::is_connection_loss)) {
+            self.faults.borrow_mut().clear();
+        }
         activated.into_iter().chain(ended).collect::<Result<(), Error>>()?;
         Ok(faults)
     }
