@@ -22,6 +22,7 @@ mod nodes;
 mod observation;
 mod output;
 mod progress;
+mod project_names;
 mod report;
 mod undo;
 mod usage;

@@ -347,3 +347,17 @@ fn a_run_is_repeated_after_a_restart_of_the_controller() {
     assert!(runs[0]["doubts"].contains("became unreachable") && runs.last().unwrap()["valid"] == "true", "{runs:?}");
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn names_with_the_projects_name_resolve_in_an_experiment() {
+    let cluster = Cluster::start();
+    cluster.spec(&format!("name: shop\n{WEB}"));
+    let experiment = Experiment::new(&cluster, "results");
+    let file = "spec: spec.yaml\nvary: {web: [2]}\n\
+                load: {image: roster-hello, command: [wget, -qO-, 'http://shop-web-2:8080', 'http://shop_web:8080']}";
+    experiment.run(file, 0, &[]);
+    let output = experiment.results.log(&experiment.results.table("runs.csv")[0], "roster-load.1");
+    assert!(output.starts_with("web.2\nweb."), "{output}");
+    cluster.down();
+}

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_compose::{Loaded, Options};
+use roster_compose::{Loaded, Options, outline::outline};
 use roster_experiment::{Cell, Varied, cells};
 use roster_experiment_file::{Definition, ExperimentFile, Load};
 use roster_model::{
@@ -14,6 +14,7 @@ use roster_model::{
 use super::{
     isolation::{self, LABEL},
     load_service::{self, GENERATORS},
+    project_names,
 };
 use crate::{commands::sent_files::SentFiles, error::Error};
 
@@ -27,6 +28,8 @@ pub(super) struct Cells {
     pub(super) vary: Vec<Varied>,
     pub(super) all: Vec<Combination>,
     pub(super) sent: SentFiles,
+    /// The name that `apply` would give the stack.
+    project: Option<StackName>,
 }
 
 /// The experiment file and the Compose files with one cell's values.
@@ -108,7 +111,10 @@ impl Cells {
             })?;
             all.push(Combination { cell, definition, loaded, load_service });
         }
-        let this = Self { vary, all, sent };
+        let environment = environment.into_iter().chain(first_values).collect_map();
+        // The files were read above, so an error means that they give the project no valid name.
+        let project = outline(&file.spec, &Options { environment, ..Options::default() }).ok().flatten();
+        let this = Self { vary, all, sent, project: project.map(|outline| outline.name) };
         match this.without_effect(&files) {
             Some(text) => Err(Error::Usage(text)),
             None => Ok(this),
@@ -170,6 +176,9 @@ impl Cells {
         for Combination { definition, loaded: Loaded { stack, .. }, load_service: name, .. } in &mut self.all {
             if let Some(image) = generator {
                 load_service::add_built_in(stack, image, definition.from.as_ref())?;
+            }
+            if let Some(project) = &self.project {
+                project_names::add(stack, project, &definition.faults);
             }
             load_service::reserve_nodes(stack, name, definition.from.as_ref());
             for service in stack.services.values_mut() {
