@@ -30,6 +30,7 @@ fn unused_nodes_get_a_remark_and_delays_need_netem() {
     let (confined, remark) = (Experiment::new(&cluster, "confined"), "used only 1 of its 2 nodes");
     confined.run(&format!("{JOB}\nvary: {{nodes: [2]}}"), 0, &[remark]);
     assert!(confined.results.text("report.html").contains(remark));
+    Experiment::new(&cluster, "shared").run(JOB, 0, &["all replicas of web ran on one node"]);
     cluster.down();
 }
 

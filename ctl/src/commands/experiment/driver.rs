@@ -173,7 +173,8 @@ impl Driver<'_> {
         run.events.sort_by_key(|event| event.at);
         if !run.has_outside_cause {
             run.disturbances.extend(history.replica_failures());
-            run.disturbances.extend(self.unused_nodes(combination, end.tasks));
+            let confined = self.confined_service(combination, &end.tasks);
+            run.disturbances.extend(self.unused_nodes(combination, end.tasks).or(confined));
         }
         Ok(())
     }
@@ -279,6 +280,26 @@ impl Driver<'_> {
 
     fn injector<'a>(&'a self, stack: &'a str) -> Injector<'a> {
         Injector { client: &self.client, options: self.connect_options, stack, undo: &self.undo }
+    }
+
+    /// A remark if a service with a volume or a host directory had all its replicas on one of several nodes.
+    fn confined_service(&self, combination: &Combination, tasks: &[Task]) -> Option<String> {
+        // `unused_nodes` covers a varied number of nodes.
+        if self.nodes.services.len() < 2 || self.experiment.vary.iter().any(|varied| varied.is_nodes) {
+            return None;
+        }
+        for (name, spec) in &combination.loaded.stack.services {
+            let has_data = spec.task.volumes().next().is_some() || spec.task.writable_sources().next().is_some();
+            let placed = || tasks.iter().filter(|task| task.service.name == *name && task.node.is_some());
+            let replicas = placed().map(|task| &task.slot).collect_set().len();
+            let nodes = placed().map(|task| &task.node).collect_set().len();
+            if has_data && *name != combination.load_service && replicas > 1 && nodes == 1 {
+                return Some(format!(
+                    "all replicas of {name} ran on one node: check its shared volumes and constraints"
+                ));
+            }
+        }
+        None
     }
 
     /// A remark if the stack ran on fewer nodes than its combination says.
