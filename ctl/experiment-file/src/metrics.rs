@@ -2,7 +2,7 @@
 
 use regex::Regex;
 use roster_compose::reader::{Context, Entry, Keys, Node, quoted};
-use roster_experiment::{Best, Metric, SECONDS};
+use roster_experiment::{Best, Metric, SECONDS, time_unit};
 
 use crate::{
     number::{self, NotANumber},
@@ -102,7 +102,7 @@ impl Pattern {
         let is_percentage = unit == Some("%") || readings.iter().any(|reading| reading.is_percentage);
         let usual = match self.metric.best {
             Best::Low => Combine::Max,
-            Best::High if is_percentage || unit.and_then(number::nanoseconds).is_some() => Combine::Mean,
+            Best::High if is_percentage || unit.and_then(time_unit::nanoseconds).is_some() => Combine::Mean,
             Best::High => Combine::Sum,
         };
         match self.combine.unwrap_or(usual) {
@@ -145,7 +145,7 @@ fn pattern(context: &mut Context<'_>, Entry { key: name, key_span, value }: &Ent
     let unit = fields.get("unit").and_then(|node| context.word(node, "unit"));
     let best =
         fields.get("best").and_then(|node| context.choice(node, "best", &[("high", Best::High), ("low", Best::Low)]));
-    if fields.get("best").is_none() && unit.and_then(number::nanoseconds).is_some() {
+    if fields.get("best").is_none() && unit.and_then(time_unit::nanoseconds).is_some() {
         let message = format!("{} is a time, but higher values count as better", quoted(name));
         context.warning(*key_span, message).help("add `best: low`, or `best: high` if that is intended");
     }

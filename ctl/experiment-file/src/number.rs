@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 use roster_compose::reader::quoted;
+use roster_experiment::time_unit::nanoseconds;
 
 static NUMBER: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r"(?x) ^
@@ -24,20 +25,6 @@ pub enum NotANumber {
     AmbiguousComma(String),
     #[error("{0} is a time: set the metric's `unit` to ns, us, ms, s, min or h")]
     NoTimeUnit(String),
-}
-
-/// The length of a time unit; `None` for any other text.
-pub(crate) fn nanoseconds(unit: &str) -> Option<f64> {
-    Some(match unit {
-        "ns" | "nsec" => 1.0,
-        // The micro sign and the Greek letter look the same.
-        "us" | "\u{b5}s" | "\u{3bc}s" | "usec" => 1e3,
-        "ms" | "msec" => 1e6,
-        "s" | "sec" | "secs" | "seconds" => 1e9,
-        "m" | "min" => 60e9,
-        "h" => 3600e9,
-        _ => return None,
-    })
 }
 
 /// Returns a finite number in `unit`. A number without a suffix already has that unit.

@@ -27,6 +27,7 @@ mod search;
 mod speedup;
 pub mod statistics;
 mod statuses;
+pub mod time_unit;
 
 pub use self::{
     caveats::method_note,

@@ -7,6 +7,7 @@ use crate::{
     number::{capitalized, share, times},
     run_stats::RunStats,
     statistics::{Interval, Ratio, serial_fraction},
+    time_unit,
 };
 
 /// Ordinary scatter does not explain a higher efficiency.
@@ -32,9 +33,11 @@ impl Scaling {
     }
 }
 
-/// The job's times: the first metric if lower is better, because a job may time itself, or else `seconds`.
+/// The job's times: the first metric if it is a time and lower is better, because a job may time itself, or else
+/// `seconds`.
 pub(crate) fn run_times<'a>(experiment: &'a Experiment, runs: &'a [RunStats]) -> Grid<'a> {
-    let declared = experiment.metrics.first().filter(|metric| metric.best == Best::Low);
+    let is_time = |metric: &Metric| metric.unit.as_deref().and_then(time_unit::nanoseconds).is_some();
+    let declared = experiment.metrics.first().filter(|metric| metric.best == Best::Low && is_time(metric));
     Grid::with_metric(experiment, runs, Some(declared.cloned().unwrap_or_else(Metric::seconds)))
 }
 
@@ -80,7 +83,13 @@ pub(crate) fn sentences(experiment: &Experiment, runs: &[RunStats]) -> Vec<Strin
         let bound = if is_bound_by_rate(last.place) { " The offered rate limits that result." } else { "" };
         Some(text + bound + &serial.unwrap_or_default())
     };
-    grid.series.iter().filter_map(sentence).collect()
+    let mut sentences: Vec<String> = grid.series.iter().filter_map(sentence).collect();
+    if !sentences.is_empty()
+        && let Some(Metric { name, unit: None, best: Best::Low, .. }) = experiment.metrics.first()
+    {
+        sentences.push(format!("The speed-up is that of the run time. If {name} is the job's time, give it a `unit`."));
+    }
+    sentences
 }
 
 /// Whether the cell kept up with a given rate, so that more replicas could not have completed more.

@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use roster_experiment::{Experiment, Kind, ResultsDir, Run, Scaling, Stage, compare, missed_combinations, summary};
+use roster_experiment::{
+    Best, Experiment, Kind, Metric, ResultsDir, Run, Scaling, Stage, compare, missed_combinations, summary,
+};
 use tempfile::TempDir;
 
 use crate::{
@@ -172,4 +174,17 @@ fn the_report_says_whether_errors_or_latency_missed_the_limit() {
     (failing[0].kind, failing[0].steps[0].seconds[0].sent) = (Kind::Capacity, 60);
     assert!(!failing[0].is_valid());
     has(&page(&experiment, &failing), "every request failed (status 404: 60)");
+}
+
+#[test]
+fn only_a_metric_with_a_time_unit_replaces_the_run_time() {
+    let (mut experiment, mut runs) = batch(Scaling::Strong, &["1", "4"], |workers| 60.0 / workers);
+    for run in &mut runs {
+        run.metrics.insert("peak".to_owned(), if run.cell[0] == "1" { 50.0 } else { 40.0 });
+    }
+    for (unit, efficiency) in [(None, 100), (Some("orders"), 100), (Some("ms"), 31)] {
+        let (name, unit) = ("peak".to_owned(), unit.map(str::to_owned));
+        experiment.metrics = vec![Metric { name, unit, best: Best::Low, min: None, max: None }];
+        has(&summary(&experiment, &runs), &format!("and the efficiency {efficiency} %."));
+    }
 }
