@@ -41,14 +41,18 @@ impl<'a> Scaled<'a> {
             && values.iter().all(|it| unit(it) == unit(&values[0]))
     }
 
+    pub(crate) fn service(self) -> Option<&'a str> {
+        self.0.scaled_service()
+    }
+
     /// `replica`, `node`, or `None` for a variable.
     pub(crate) fn unit(self) -> Option<&'static str> {
-        self.0.is_replicas.then_some("replica").or(self.0.is_nodes.then_some("node"))
+        self.service().map(|_| "replica").or(self.0.is_nodes.then_some("node"))
     }
 
     /// ` of web`, to follow a number of units.
     pub(crate) fn of(self) -> String {
-        if self.0.is_replicas { format!(" of {}", self.0.name) } else { String::new() }
+        self.service().map(|service| format!(" of {service}")).unwrap_or_default()
     }
 
     /// `replicas of web`, `nodes`, `CPUS`
@@ -86,7 +90,10 @@ impl<'a> Scaled<'a> {
 
     /// `web × 4`, `4 nodes`, `CPUS 0.2`
     pub(crate) fn short(self, count: f64) -> String {
-        if self.0.is_replicas { format!("{} × {count}", self.0.name) } else { self.list(&[count]) }
+        match self.service() {
+            Some(service) => format!("{service} × {count}"),
+            None => self.list(&[count]),
+        }
     }
 }
 
@@ -143,6 +150,7 @@ impl<'a> Grid<'a> {
         let first =
             |is_it: fn(&Varied) -> bool| vary.iter().position(|varied| is_it(varied) && varied.values.len() > 1);
         let axis = first(|varied| varied.is_replicas).or_else(|| first(|varied| varied.is_nodes));
+        let axis = axis.or_else(|| first(|varied| varied.replicas_of.is_some()));
         let axis = axis.or_else(|| first(|varied| Scaled(varied).is_numeric()));
         let others: Vec<usize> = (0..vary.len()).filter(|at| Some(*at) != axis && vary[*at].values.len() > 1).collect();
         let mut sorted: BTreeMap<Vec<usize>, BTreeMap<Option<u64>, Vec<&RunStats>>> = BTreeMap::new();

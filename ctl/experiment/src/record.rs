@@ -133,7 +133,17 @@ pub struct Varied {
     /// Whether the values are the numbers of nodes that the stack may use.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_nodes: bool,
+    /// For a variable, the service whose replica count it is, as in `replicas: ${N}`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicas_of: Option<String>,
     pub values: Vec<String>,
+}
+
+impl Varied {
+    /// The service whose replica counts the values are.
+    pub(crate) fn scaled_service(&self) -> Option<&str> {
+        if self.is_replicas { Some(&self.name) } else { self.replicas_of.as_deref() }
+    }
 }
 
 /// The latency and error-rate objective (SLO) that responses must meet.

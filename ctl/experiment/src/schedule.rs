@@ -98,6 +98,7 @@ mod tests {
             name: name.into(),
             is_replicas: true,
             is_nodes: false,
+            replicas_of: None,
             values: values.iter().map(ToString::to_string).collect(),
         }
     }

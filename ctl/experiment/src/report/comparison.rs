@@ -129,7 +129,13 @@ fn joined(experiments: &[(Experiment, Vec<Run>)], names: &[String]) -> Option<Ex
         let mut seen = BTreeSet::new();
         varied.values.retain(|value| seen.insert(value.clone()));
     }
-    vary.push(Varied { name: EXPERIMENT.to_owned(), is_replicas: false, is_nodes: false, values: names.to_vec() });
+    vary.push(Varied {
+        name: EXPERIMENT.to_owned(),
+        is_replicas: false,
+        is_nodes: false,
+        replicas_of: None,
+        values: names.to_vec(),
+    });
     joined.vary = vary;
     Some(joined)
 }

@@ -214,7 +214,7 @@ fn changing_services<'a>(experiment: &Experiment, levels: &[(String, Level<'a>)]
     let steps = || levels.iter().flat_map(|(_, level)| level.steps.iter().copied());
     let mut services: BTreeSet<&String> = steps().flat_map(|step| step.replicas.keys()).collect();
     services.retain(|service| {
-        if experiment.vary.iter().any(|varied| varied.is_replicas && varied.name == **service) {
+        if experiment.vary.iter().any(|varied| varied.scaled_service() == Some(service.as_str())) {
             return steps().any(|step| !step.is_steady(service));
         }
         steps().flat_map(|step| step.counts(service).concat()).collect::<BTreeSet<u32>>().len() > 1

@@ -14,7 +14,7 @@ pub(super) fn stack_file(index: usize) -> String {
 /// Names the settings that differ. Added repetitions and values do not count, because the earlier runs still apply.
 pub(super) fn differences(before: &Experiment, now: &Experiment) -> Vec<String> {
     let is_extended = |(before, now): (&Varied, &Varied)| {
-        *now == Varied { values: now.values.clone(), ..before.clone() }
+        *now == Varied { values: now.values.clone(), replicas_of: now.replicas_of.clone(), ..before.clone() }
             && before.values.iter().all(|value| now.values.contains(value))
     };
     let all = [

@@ -252,3 +252,20 @@ fn an_excluded_run_contributes_no_outage_and_no_remark() {
         assert_eq!(page(&experiment, runs).contains("These runs are included"), is_valid);
     }
 }
+
+/// The summary of four users, with the values 1 and 4.
+fn four_users(experiment: Experiment) -> String {
+    let runs = ["1", "4"].map(|count| {
+        let mut run = Run { kind: Kind::Users, ..Sample::new(2).rates(1, &[count], 100.0, &[20.0]) };
+        run.steps[0].users = Some(4);
+        run
+    });
+    summary(&Experiment { limit: None, ..experiment }, &runs)
+}
+
+#[test]
+fn replicas_that_a_variable_sets_get_a_speed_up() {
+    let mut experiment = experiment(&[("N", &["1", "4"])]);
+    experiment.vary[0].replicas_of = Some("web".to_owned());
+    has(&four_users(experiment), "With web × 4, the speed-up over web × 1 is");
+}

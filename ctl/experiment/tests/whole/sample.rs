@@ -20,6 +20,7 @@ pub(crate) fn experiment(vary: &[(&str, &[&str])]) -> Experiment {
         name: (*name).to_owned(),
         is_replicas: *name != "nodes" && name.chars().all(char::is_lowercase),
         is_nodes: *name == "nodes",
+        replicas_of: None,
         values: values.iter().map(|value| (*value).to_owned()).collect(),
     });
     Experiment {

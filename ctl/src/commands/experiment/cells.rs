@@ -73,13 +73,14 @@ impl Cells {
             };
             name == NODES && !is_service(name) && values.iter().take(MAX_CELLS).all(is_same) && is_same(&"0".to_owned())
         };
-        let vary: Vec<Varied> = file
+        let mut vary: Vec<Varied> = file
             .vary
             .iter()
             .map(|(name, values)| Varied {
                 name: name.clone(),
                 is_replicas: is_service(name),
                 is_nodes: is_nodes(name, values),
+                replicas_of: None,
                 values: values.clone(),
             })
             .collect();
@@ -110,6 +111,11 @@ impl Cells {
                 Error::Usage(format!("{files}: a name is too long for the experiment's prefix: {invalid}"))
             })?;
             all.push(Combination { cell, definition, loaded, load_service });
+        }
+        for (index, varied) in vary.iter_mut().enumerate() {
+            if !varied.is_replicas && !varied.is_nodes && varied.values.len() > 1 {
+                varied.replicas_of = scaled_service(&all, index);
+            }
         }
         let environment = environment.into_iter().chain(first_values).collect_map();
         // The files were read above, so an error means that they give the project no valid name.
@@ -210,6 +216,22 @@ fn variables(vary: &[Varied], cell: &Cell) -> BTreeMap<String, String> {
         if it.is_replicas || it.is_nodes { count_variable(&it.name, it.is_nodes) } else { it.name.clone() }
     };
     vary.iter().map(name).zip(cell.iter().cloned()).collect_map()
+}
+
+/// The first service, other than the load, whose replica count is the value at `index` in every cell.
+fn scaled_service(all: &[Combination], index: usize) -> Option<String> {
+    let follows_value = |name: &ServiceName, Combination { cell, loaded, load_service, .. }: &Combination| match loaded
+        .stack
+        .services
+        .get(name)
+    {
+        Some(ServiceSpec { mode: Mode::Replicated { replicas: replicas @ 1.. }, autoscale: None, .. }) => {
+            name != load_service && cell[index] == replicas.to_string()
+        }
+        _ => false,
+    };
+    let mut names = all.first()?.loaded.stack.services.keys();
+    names.find(|name| all.iter().all(|combination| follows_value(name, combination))).map(ToString::to_string)
 }
 
 fn count_variable(name: &str, is_nodes: bool) -> String {

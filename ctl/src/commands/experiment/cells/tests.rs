@@ -5,7 +5,7 @@ use super::*;
 const SHOP: &str = "\
 services:
   web: {image: 'shop:${TAG:-1}', networks: [front, back]}
-  db: {image: db, networks: [back]}
+  db: {image: db, networks: [back], deploy: {replicas: '${DBS:-1}'}}
   agent: {image: agent, deploy: {mode: global}}
 networks: {front: {}, back: {}}
 ";
@@ -121,4 +121,10 @@ fn a_load_service_gets_the_counts_and_starts_after_its_set_up_and_before_its_wor
 fn a_variable_may_be_used_only_by_the_experiment_file() {
     let cells = read("spec: shop.yaml\nvary: {PAGE: [a, b]}\nload: {url: 'http://web/${PAGE}', rate: 1}").unwrap();
     assert!(matches!(&cells.all[1].definition.load, Load::Http(http) if http.urls[0].0 == "http://web/b"));
+}
+
+#[test]
+fn a_variable_that_sets_a_replica_count_is_recognized() {
+    let vary = cells("{TAG: [1, 2], DBS: [1, 2]}").unwrap().vary;
+    assert_eq!([vary[0].replicas_of.as_deref(), vary[1].replicas_of.as_deref()], [None, Some("db")]);
 }
