@@ -23,7 +23,7 @@ pub(crate) fn all(experiment: &Experiment, runs: &[RunStats]) -> impl Iterator<I
     let others = [
         unready_replicas(&grid),
         idle_replicas(&grid),
-        few_users(&grid),
+        few_users(experiment, &grid),
         few_requests(experiment, &grid),
         method_note(methods),
     ];
@@ -104,12 +104,20 @@ fn idle_replicas(grid: &Grid) -> Option<String> {
 }
 
 /// Names the first cell whose throughput may be limited by the number of users, which flattens the scaling curve.
-fn few_users(grid: &Grid) -> Option<String> {
+fn few_users(experiment: &Experiment, grid: &Grid) -> Option<String> {
     grid.axis?.unit()?;
+    let hosts = || experiment.url.split("//").skip(1).filter_map(|rest| rest.split([':', '/', ',']).next());
+    let back_end = grid.axis?.service().filter(|service| hosts().all(|host| host != *service));
     grid.places().find_map(|(series, place)| {
         let highest = levels(place).pop().filter(Level::is_closed_loop)?;
-        (highest.load < MIN_USERS_PER_REPLICA * place.count?).then(|| {
-            format!(
+        (highest.load < MIN_USERS_PER_REPLICA * place.count?).then(|| match back_end {
+            Some(service) => format!(
+                "If responses wait for {service}, a load of {} may be too low{}: use several users per replica. If it works \
+                 from a queue instead, responses do not show its throughput: measure the queue with `x-metrics`.",
+                highest.name(),
+                grid.with(series, place)
+            ),
+            None => format!(
                 "A load of {} leaves replicas waiting for requests{}, so the throughput may be below their capacity. \
                  Use several users per replica.",
                 highest.name(),

@@ -269,3 +269,10 @@ fn replicas_that_a_variable_sets_get_a_speed_up() {
     experiment.vary[0].replicas_of = Some("web".to_owned());
     has(&four_users(experiment), "With web × 4, the speed-up over web × 1 is");
 }
+
+#[test]
+fn workers_behind_the_requested_service_are_not_called_idle() {
+    let text = four_users(experiment(&[("worker", &["1", "4"])]));
+    has(&text, "If it works from a queue instead");
+    assert!(!text.contains("waiting for requests"), "{text}");
+}
