@@ -230,6 +230,13 @@ impl Edit<'_> {
         next.rollout.canary_failed &= !is_retry;
         next.runs = self.runs_of(Some(before), spec);
         next.put_spec(spec.clone());
+        if found.supports_convergence
+            && !before.removing
+            && let (Some(from), Some(to)) = (before.replicas(), next.replicas())
+            && from != to
+        {
+            return Some((next, format!("{id} is updated from {from} to {to} replicas")));
+        }
         let verb = if before.removing { "is brought back" } else { "is updated" };
         Some((next, format!("{id} {verb}")))
     }
