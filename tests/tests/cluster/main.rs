@@ -47,6 +47,7 @@ mod sent_files;
 mod slow_disk;
 mod soak;
 mod ssh_route;
+mod stops;
 mod troubleshooting;
 mod ui;
 mod updates;
