@@ -12,6 +12,7 @@ mod observer;
 mod redeploy;
 mod sandbox;
 mod slow_registry;
+mod slow_requests;
 mod systems;
 mod updates;
 
@@ -45,13 +46,21 @@ pub fn measure(
             Ok(match bench {
                 "mistakes" => mistakes::rows(&serde_json::from_str::<Vec<_>>(&json)?),
                 "correct-updates" => correct_updates::rows(&serde_json::from_str::<Vec<_>>(&json)?),
-                "redeploy" => redeploy::rows(serde_json::from_str(&json)?),
+                "redeploy" => {
+                    let (updates, stops) = serde_json::from_str(&json)?;
+                    [redeploy::rows(updates), slow_requests::rows(stops)].concat()
+                }
                 _ => rows(serde_json::from_str(&json)?),
             })
         });
         observed.map_err(|error| format!("{}: {error}", system.name()))
     };
-    let ours = run(System::Roster)?;
+    let mut drains = Vec::new();
+    if bench == "redeploy" {
+        slow_requests::check_installed().map_err(|error| error.to_string())?;
+        drains = slow_requests::measure_drains().map_err(|error| error.to_string())?;
+    }
+    let ours = [run(System::Roster)?, slow_requests::rows(drains)].concat();
     let mut theirs = Vec::new();
     for peer in peers.iter().filter(|peer| BENCHES.contains(&bench) || peer.has_port()) {
         match peer.software().map(|_| run(*peer)) {
@@ -70,7 +79,7 @@ pub fn observe(bench: &str, system: System, workload: Workload) -> sandbox::Resu
     let json = match bench {
         "mistakes" => serde_json::to_string(&mistakes::measure(system)?),
         "correct-updates" => serde_json::to_string(&correct_updates::measure(system)?),
-        "redeploy" => serde_json::to_string(&redeploy::measure(system)?),
+        "redeploy" => serde_json::to_string(&(redeploy::measure(system)?, slow_requests::measure(system)?)),
         _ => serde_json::to_string(&observer::measure(system, workload)?),
     };
     println!("{}", json?);

@@ -67,6 +67,9 @@ fi
 mount -t tmpfs tmpfs "$root/run"
 mkdir "$root$HOME"
 mount --bind "$work" "$root$HOME"
+# For containers that run this machine's Python and Node.js.
+mkdir "$root/run/host-usr"
+mount --bind -o ro /usr "$root/run/host-usr"
 # With systemd-resolved, resolv.conf is a link into /run, which is now empty.
 resolver=$(realpath -m "$root/etc/resolv.conf")
 case $resolver in /run/*) install -D /dev/null "$resolver" ;; esac
