@@ -60,6 +60,7 @@ use tonic::transport::Channel;
 
 use self::{examine::Examiner, faults::Faults, history::History};
 use crate::{
+    health::metric::MetricProbes,
     membership::Membership,
     reconcile,
     session::{Failure, Handlers},
@@ -74,6 +75,7 @@ pub struct HostHandlers {
     pub faults: Faults,
     pub examiner: Examiner,
     pub history: History,
+    pub metric_probes: MetricProbes,
     pub membership: Arc<Membership>,
     /// Whether this node can get images directly from other nodes.
     pub reach: Arc<PeerReachability>,
@@ -155,7 +157,7 @@ impl Handlers for HostHandlers {
     }
 
     async fn figures(&self, measure: &wire::Measure) -> wire::Figures {
-        usage::tell(&self.runtime, measure).await
+        usage::tell(&self.runtime, &self.metric_probes, measure).await
     }
 
     async fn live(&self, task: &TaskId, work: Work, input: LiveInput, output: LiveOutput) -> Result<(), Failure> {

@@ -7,6 +7,7 @@
 mod allowance;
 pub mod http_response;
 pub mod listener;
+pub mod metric;
 mod network;
 pub mod readiness;
 pub mod verdict;

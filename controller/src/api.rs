@@ -100,6 +100,7 @@ pub struct Api {
     pub(crate) vault: Vault,
     pub(crate) route_acks: Arc<RouteAcks>,
     pub(crate) incidents: Arc<Incidents>,
+    pub(crate) metric_history: Arc<crate::leader::metric_history::MetricHistory>,
     pub(crate) volume_moves: Arc<crate::leader::volume_moves::VolumeMoves>,
     pub(crate) snapshots: Arc<crate::leader::snapshots::Snapshots>,
     pub(crate) shutdown: CancellationToken,

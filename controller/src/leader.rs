@@ -15,6 +15,7 @@ pub mod images;
 pub mod incidents;
 pub mod liveness;
 pub mod membership;
+pub mod metric_history;
 pub mod node_load;
 mod preparations;
 pub mod snapshots;

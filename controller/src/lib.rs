@@ -69,7 +69,7 @@ use self::{
     identity::OwnIdentity,
     leader::{
         Reconciler, autoscale::Autoscaler, faults::Faults, images::Images, incidents::Incidents, liveness::Liveness,
-        membership::Membership, node_load::NodeLoad, usage::UsageStore,
+        membership::Membership, metric_history::MetricHistory, node_load::NodeLoad, usage::UsageStore,
     },
     listen::ListenError,
     local::{Local, LocalRole, RestartSignal},
@@ -376,7 +376,9 @@ async fn serve(
     let volume_copies = leader::volume_copies::run(cluster.clone(), broker.clone());
     let found_copies = leader::found_copies::run(cluster.clone(), broker.clone());
     let snapshots = Arc::new(leader::snapshots::Snapshots::new(cluster.clone(), broker.clone()));
+    let metric_history: Arc<MetricHistory> = Arc::default();
     let api = Api {
+        metric_history: metric_history.clone(),
         volume_moves: volume_moves.clone(),
         snapshots: snapshots.clone(),
         peers: peers.clone(),
@@ -459,7 +461,8 @@ async fn serve(
     servers.spawn(until_stopped(Box::pin(deletions)));
     servers.spawn(until_stopped(Box::pin(written_volumes)));
     servers.spawn(until_stopped(Box::pin(images.run())));
-    servers.spawn(until_stopped(Box::pin(Autoscaler::new(cluster.clone(), usage.clone()).run())));
+    servers
+        .spawn(until_stopped(Box::pin(Autoscaler::new(cluster.clone(), usage.clone(), metric_history.clone()).run())));
     servers.spawn(until_stopped(Box::pin(NodeLoad::new(cluster.clone(), usage).run())));
     servers.spawn(until_stopped(Box::pin(async move { incidents.run().await })));
     let watched = cluster.clone();
@@ -492,7 +495,8 @@ async fn serve(
         }
     }
     if let Some(scrapes) = scrapes {
-        let served = scrape::serve(scrapes, metrics.clone(), cluster.clone(), sessions, stopping.clone());
+        let served =
+            scrape::serve(scrapes, metrics.clone(), cluster.clone(), sessions, metric_history, stopping.clone());
         servers.spawn(async move { served.await.map_err(RunError::Metrics) });
     }
     Ok(servers)

@@ -24,13 +24,16 @@ use roster_util::metrics::negotiate;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-use crate::{cluster::Cluster, dispatch::Sessions, listen::ACCEPT_PAUSE, metrics::Metrics};
+use crate::{
+    cluster::Cluster, dispatch::Sessions, leader::metric_history::MetricHistory, listen::ACCEPT_PAUSE, metrics::Metrics,
+};
 
 /// The metrics that are computed at every scrape.
 #[derive(Debug)]
 struct Observed {
     cluster: Cluster,
     sessions: Arc<Sessions>,
+    history: Arc<MetricHistory>,
 }
 
 impl Collector for Observed {
@@ -40,7 +43,7 @@ impl Collector for Observed {
         gauge(&mut encoder, "raft_term", "The current term", leadership.term)?;
         gauge(&mut encoder, "raft_leader", "1 when this controller leads", u64::from(leadership.is_self))?;
         if leadership.is_self {
-            leader::encode(&state, &self.cluster.clock(&state), &mut encoder)?;
+            leader::encode(&state, &self.cluster.clock(&state), &self.history, &mut encoder)?;
         }
         gauge(&mut encoder, "raft_applied", "Log position of the last command applied", state.version.0)?;
         gauge(&mut encoder, "sessions", "Agents connected now", self.sessions.count() as u64)?;
@@ -108,11 +111,12 @@ pub(crate) async fn serve(
     metrics: Arc<Metrics>,
     cluster: Cluster,
     sessions: Arc<Sessions>,
+    history: Arc<MetricHistory>,
     shutdown: CancellationToken,
 ) -> std::io::Result<()> {
     let mut registry = Registry::with_prefix("roster");
     metrics.register(&mut registry);
-    registry.register_collector(Box::new(Observed { cluster, sessions }));
+    registry.register_collector(Box::new(Observed { cluster, sessions, history }));
     let app = Router::new().route("/metrics", get(scrape)).with_state(Arc::new(registry));
     tokio::select! {
         served = axum::serve(Shared(listener), app).into_future() => served,

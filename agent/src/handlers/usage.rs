@@ -1,8 +1,16 @@
 //! Cumulative resource usage of the host and selected containers, which the controller compares from second to second.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    time::Duration,
+};
 
-use roster_agent_containers::linux::{LinuxRuntime, Seen};
+use roster_agent_containers::{
+    Runtime,
+    linux::{LinuxRuntime, Seen},
+};
 use roster_agent_network::Destinations;
 use roster_model::{collect::CollectBTree, id::TaskId};
 use roster_proto::wire::{self, autoscale::Measure, task_figure::Figure};
@@ -14,8 +22,12 @@ use super::{
     host::{CpuTimes, Memory},
     stats,
 };
+use crate::health::metric::MetricProbes;
 
-pub(super) async fn tell(runtime: &LinuxRuntime, measure: &wire::Measure) -> wire::Figures {
+/// An idle HTTP/2 or WebSocket client may have sent the last frame, which looks like a request without a response.
+const MAX_REQUEST_AGE: Duration = Duration::from_secs(60);
+
+pub(super) async fn tell(runtime: &Arc<LinuxRuntime>, probes: &MetricProbes, measure: &wire::Measure) -> wire::Figures {
     let asked = measure.tasks.iter().filter_map(|task| Some((TaskId::new(task.task.as_str()).ok()?, task.measure())));
     let asked: BTreeMap<TaskId, Measure> = asked.collect_map();
     let counted: BTreeSet<TaskId> =
@@ -26,6 +38,16 @@ pub(super) async fn tell(runtime: &LinuxRuntime, measure: &wire::Measure) -> wir
     // A task that is not running has no measurement, which is not an error.
     let seen = asked.into_iter().filter_map(|(task, measure)| Some((runtime.see(&task).ok()??, measure)));
     let seen: Vec<(Seen, Measure)> = seen.collect();
+    let mut in_flight = BTreeMap::new();
+    for (seen, measure) in &seen {
+        if matches!(measure, Measure::Requests | Measure::Concurrency) {
+            in_flight.insert(seen.task.to_string(), requests_in_flight(runtime, &seen.task).await);
+        }
+    }
+    let mut wanted = measure.metrics.clone();
+    wanted
+        .retain(|metric| TaskId::new(metric.task.as_str()).is_ok_and(|task| matches!(runtime.see(&task), Ok(Some(_)))));
+    let metrics = probes.poll(runtime, &wanted);
     blocking(move || {
         let figure = |(seen, measure): &(Seen, Measure)| {
             let figure = match measure {
@@ -33,6 +55,10 @@ pub(super) async fn tell(runtime: &LinuxRuntime, measure: &wire::Measure) -> wir
                     Ok(counts) => counts.get(&seen.task).copied().map(Figure::Value),
                     Err(error) => Some(Figure::Missing(error.clone())),
                 },
+                Measure::Concurrency => Some(match in_flight.get(seen.task.as_str())? {
+                    Ok(count) => Figure::Value(*count),
+                    Err(error) => Figure::Missing(format!("its connections cannot be read: {error}")),
+                }),
                 measure => Some(used(seen, *measure)),
             };
             figure.map(|figure| wire::TaskFigure { task: seen.task.to_string(), figure: Some(figure) })
@@ -45,9 +71,17 @@ pub(super) async fn tell(runtime: &LinuxRuntime, measure: &wire::Measure) -> wir
             memory: Memory::read().map(|memory| memory.used),
             tasks,
             refused,
+            in_flight: in_flight.into_iter().filter_map(|(task, count)| Some((task, count.ok()?))).collect_map(),
+            metrics,
         }
     })
     .await
+}
+
+async fn requests_in_flight(runtime: &LinuxRuntime, task: &TaskId) -> io::Result<u64> {
+    let mut connections = runtime.inbound_connections(task).await?;
+    connections.retain(|connection| !connection.has_responded || connection.request_age < MAX_REQUEST_AGE);
+    Ok(connections.iter().filter(|connection| connection.awaits_response).count() as u64)
 }
 
 /// Without these counts, the autoscaler still has those of the replicas.
@@ -82,7 +116,9 @@ fn used(seen: &Seen, measure: Measure) -> Figure {
                 "this host's kernel does not report CPU pressure (PSI): boot it with psi=1 and cgroup v2, or measure cpu",
             )
         }
-        Measure::Requests | Measure::Unspecified => (None, "this agent does not support this metric: update it"),
+        Measure::Requests | Measure::Concurrency | Measure::Metric | Measure::Unspecified => {
+            (None, "this agent does not support this metric: update it")
+        }
     };
     value.map_or_else(|| Figure::Missing(missing.to_owned()), Figure::Value)
 }

@@ -25,6 +25,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     Api, Reply, ReplyStream,
+    filter::Selection,
     images::share::Shared,
     kept, plain, read,
     version_gate::{CONTAINERS, all_know},
@@ -35,6 +36,7 @@ use crate::{cluster::Requester, forward::requester};
 impl Containers for Api {
     type DiffStream = ReplyStream<wire::Changes>;
     type ExportStream = ReplyStream<wire::ExportResponse>;
+    type MetricsStream = ReplyStream<wire::ServiceMetrics>;
     type TopStream = ReplyStream<wire::TopResponse>;
     type UsageHistoryStream = ReplyStream<wire::UsageHistoryResponse>;
 
@@ -100,6 +102,23 @@ impl Containers for Api {
 
     async fn usage_history(&self, request: Request<wire::UsageHistoryRequest>) -> Reply<Self::UsageHistoryStream> {
         usage_history::stream(self, request.into_inner())
+    }
+
+    async fn metrics(&self, request: Request<wire::MetricsRequest>) -> Reply<Self::MetricsStream> {
+        let wire::MetricsRequest { filter, since, until } = request.into_inner();
+        let (state, history) = (self.cluster.read(), self.metric_history.clone());
+        let selection = Selection::resolve(&state, &filter.unwrap_or_default())?;
+        let services = Vec::from_iter(state.services.keys().filter(|id| selection.has_service(id)).cloned());
+        let range = since.map(|since| since..=until.unwrap_or(u64::MAX));
+        Ok(self.stream(async move |replies| {
+            for service in services {
+                let Some(metrics) = history.read(&service, range.as_ref()) else { continue };
+                if replies.send(Ok(metrics)).await.is_err() {
+                    break;
+                }
+            }
+            Ok(())
+        }))
     }
 
     async fn run(&self, request: Request<wire::RunRequest>) -> Reply<wire::RunResponse> {

@@ -159,9 +159,10 @@ impl Problems {
         }
         let fits = service.task.singleton || !service.task.outlasts_lease;
         self.require(fits, &at("x-singleton"), || "only a singleton can outlast its lease".to_owned());
+        self.metrics(&at("x-metrics"), service);
         if let Some(autoscale) = &service.autoscale {
             self.check(&at("x-autoscale.max"), replicas_allowed(autoscale.max));
-            for (key, unfit) in autoscale.problems(service, !service.task.networks.is_empty()) {
+            for (key, unfit) in autoscale.problems(name.as_str(), service, !service.task.networks.is_empty()) {
                 self.require(false, &at(key), || unfit.to_string());
             }
         }

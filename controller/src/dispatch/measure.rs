@@ -1,9 +1,11 @@
-//! Tells a node's agent what to measure: its tasks of autoscaled services, and the connections that it refuses.
+//! Tells a node's agent what to measure: its tasks of autoscaled services, their custom metrics, and the
+//! connections that it refuses.
 
 use roster_controller_core::state::ClusterState;
 use roster_model::{
     id::NodeId,
     spec::{Measure, Protocol},
+    task::Desired,
 };
 use roster_proto::wire;
 use tonic::Status;
@@ -36,13 +38,19 @@ pub(super) async fn tell(dispatcher: &Dispatcher, session: &Session) -> Result<(
 
 fn measure(state: &ClusterState, node: &NodeId) -> wire::Measure {
     let tasks = state.tasks_on(node).filter_map(|task| {
-        let autoscale = state.services.get(&task.service)?.spec.autoscale.as_ref()?;
+        let autoscale = state
+            .services
+            .get(&task.service)?
+            .spec
+            .autoscale
+            .as_ref()
+            .filter(|autoscale| autoscale.measure != Measure::Metric)?;
         let measure = wire::autoscale::Measure::from(autoscale.measure).into();
         Some(wire::measure::Task { task: task.id.to_string(), measure })
     });
     let mut services = Vec::new();
     for service in state.services.values().filter(|service| !service.removing && !service.stopped) {
-        if service.spec.autoscale.is_some_and(|autoscale| autoscale.measure == Measure::Requests) {
+        if service.spec.autoscale.as_ref().is_some_and(|autoscale| autoscale.measure.counts_requests()) {
             let ports = service.ports.iter().filter(|port| port.protocol == Protocol::Tcp && port.is_shared());
             services.push(wire::measure::Service {
                 service: service.id.to_string(),
@@ -51,5 +59,12 @@ fn measure(state: &ClusterState, node: &NodeId) -> wire::Measure {
             });
         }
     }
-    wire::Measure { tasks: tasks.collect(), services }
+    let mut metrics = Vec::new();
+    for task in state.tasks_on(node).filter(|task| task.desired == Desired::Run && !task.paused) {
+        let Some(service) = state.services.get(&task.service) else { continue };
+        for (name, probe) in service.spec.metrics.clone() {
+            metrics.push(wire::measure::Metric { task: task.id.to_string(), name, probe: Some(probe.into()) });
+        }
+    }
+    wire::Measure { tasks: tasks.collect(), services, metrics }
 }

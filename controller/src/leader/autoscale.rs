@@ -2,28 +2,31 @@
 //!
 //! It samples the agents' metrics every second and proposes the result of [`decide`]. A new leader starts without
 //! samples, so the count stays until there are metrics again. A load that cannot be measured is recorded with the
-//! reason and never guessed.
+//! reason and never guessed. The loop also records the loads and all custom metrics in the [`MetricHistory`].
 
 mod decide;
+mod load;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use roster_controller_core::state::{ClusterState, Service, command::Command};
-use roster_controller_planner::Clock;
 use roster_model::{
-    cause::Cause,
-    feature::Feature,
     id::ServiceId,
-    spec::{Autoscale, MILLI, Measure},
-    task::{Desired, Task},
+    spec::{Autoscale, MILLI},
+    task::Desired,
 };
+use roster_proto::wire::metric_series::Kind;
 use roster_util::error::chain;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use self::decide::{Decision, Load, SAMPLE_INTERVAL, Samples};
+use self::{
+    decide::{Decision, SAMPLE_INTERVAL, Samples},
+    load::{Measurement, Sampler},
+};
 use super::{
     Stopped,
-    usage::{UsageSample, UsageStore, Use},
+    metric_history::{MetricHistory, Reading},
+    usage::UsageStore,
     whenever_leading,
 };
 use crate::cluster::Cluster;
@@ -35,6 +38,7 @@ const STABLE_SAMPLES: u32 = 5;
 pub struct Autoscaler {
     cluster: Cluster,
     usage: Arc<UsageStore>,
+    history: Arc<MetricHistory>,
 }
 
 /// The current leader's observations of a service.
@@ -42,14 +46,14 @@ pub struct Autoscaler {
 struct Watched {
     /// The policy under which the samples were taken.
     autoscale: Autoscale,
-    looks: Samples,
+    samples: Samples,
     /// Why the load cannot be measured, and for how many consecutive samples that has been the result.
     problem: (Option<String>, u32),
 }
 
 impl Autoscaler {
-    pub fn new(cluster: Cluster, usage: Arc<UsageStore>) -> Self {
-        Self { cluster, usage }
+    pub fn new(cluster: Cluster, usage: Arc<UsageStore>, history: Arc<MetricHistory>) -> Self {
+        Self { cluster, usage, history }
     }
 
     /// Runs whenever this controller is the leader, until the store stops.
@@ -59,116 +63,102 @@ impl Autoscaler {
 
     async fn lead(&self) -> Result<(), Stopped> {
         let mut states = self.cluster.watch();
-        let autoscales = |state: &ClusterState| state.services.values().any(|it| it.spec.autoscale.is_some());
         let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let begun = Instant::now();
         let mut watched: BTreeMap<ServiceId, Watched> = BTreeMap::new();
+        self.history.clear();
         loop {
-            let state = states.wait_for(|state| autoscales(state)).await.map_err(|_| Stopped)?.clone();
             ticks.tick().await;
-            let clock = self.cluster.clock(&state);
-            watched.retain(|id, _| state.services.contains_key(id));
-            for service in state.services.values().filter(|service| !service.removing && !service.stopped) {
-                let Some(autoscale) = &service.spec.autoscale else { continue };
-                let watched = watched.entry(service.id.clone()).or_insert_with(|| Watched::new(*autoscale));
-                if watched.autoscale != *autoscale {
-                    *watched = Watched::new(*autoscale);
+            let state = states.borrow().clone();
+            for command in self.sample(&state, &mut watched, begun.elapsed()) {
+                if let Err(error) = self.cluster.change(command).await {
+                    tracing::warn!(error = chain(&error), "could not store an autoscaled replica count; trying again");
                 }
-                let now = Instant::now();
-                let (load, problem) = self.measure(&state, service, autoscale, &clock, now);
-                for command in watched.look(service, load, problem, now.duration_since(begun)) {
-                    if let Err(error) = self.cluster.change(command).await {
-                        tracing::warn!(service = %service.id, error = chain(&error), "could not store the autoscaled replica count; trying again");
-                    }
-                }
+            }
+            if measured_services(&state).next().is_none() {
+                drop(state);
+                states.wait_for(|state| measured_services(state).next().is_some()).await.map_err(|_| Stopped)?;
             }
         }
     }
 
-    /// The service's measured load, and the reason if part of it cannot be measured.
-    fn measure(
+    /// Records one sample of each service, and returns the changes that follow from them.
+    fn sample(
         &self,
         state: &ClusterState,
-        service: &Service,
-        autoscale: &Autoscale,
-        clock: &Clock,
-        now: Instant,
-    ) -> (Load, Option<String>) {
-        let (mut load, mut problem) = (Load::default(), None);
-        let monitor = service.update_policy().monitor;
-        // A replica that has stopped being ready or healthy still counts, or an overloaded service would never be scaled up.
-        let counts = |task: &&Arc<Task>| {
-            let has_lasted = task.status.has_come_up() && clock.since_transition(task) >= monitor;
-            task.desired == Desired::Run
-                && (has_lasted || task.status.impairment.is_some())
-                && task.node.as_ref().is_some_and(|node| state.node_is_ready(node))
-        };
-        for task in state.tasks_of(&service.id).filter(counts) {
-            let Some(node) = &task.node else { continue };
-            let figure = match state.node_knows(node, Feature::Autoscale) {
-                true => self.usage.of_task(node, &task.id, now),
-                false => {
-                    UsageSample::Missing("its node's agent is too old to report this metric: upgrade it".to_owned())
-                }
-            };
-            match figure {
-                UsageSample::Known(used) => {
-                    load.total = load.total.saturating_add(replica_load(service, autoscale.measure, used));
-                    load.measured += 1;
-                }
-                UsageSample::Missing(why) => {
-                    problem = problem.or_else(|| Some(format!("{} on {node}: {why}", task.name())))
-                }
-                UsageSample::Unknown => {}
+        watched: &mut BTreeMap<ServiceId, Watched>,
+        elapsed: Duration,
+    ) -> Vec<Command> {
+        let clock = self.cluster.clock(state);
+        let sampler = Sampler { state, usage: &self.usage, clock: &clock, now: Instant::now() };
+        let (mut commands, mut readings) = (Vec::new(), BTreeMap::new());
+        let mut before = std::mem::take(watched);
+        for service in measured_services(state) {
+            let mut reading = Reading::default();
+            for name in service.spec.metrics.keys() {
+                reading
+                    .values
+                    .insert((Kind::Custom, name.clone()), sampler.metric(&service.id, name).map(|metric| metric.sum));
             }
+            if let Some(autoscale) = &service.spec.autoscale {
+                let known = before.remove(&service.id).filter(|known| known.autoscale == *autoscale);
+                let mut current = known.unwrap_or_else(|| Watched::new(autoscale.clone()));
+                let measurement = sampler.measure(service, autoscale);
+                commands.extend(current.observe(service, &measurement, elapsed));
+                current.describe(state, service, measurement, &mut reading);
+                watched.insert(service.id.clone(), current);
+            }
+            readings.insert(service.id.clone(), reading);
         }
-        if autoscale.measure == Measure::Requests {
-            load.total = load.total.saturating_add(self.usage.refusal_rate(&service.id, now));
-        }
-        let fits_nowhere =
-            |task: &&Arc<Task>| task.desired == Desired::Run && matches!(task.status.cause, Some(Cause::NoNode { .. }));
-        load.unplaced = state.tasks_of(&service.id).filter(fits_nowhere).count().try_into().unwrap_or(u32::MAX);
-        (load, problem)
+        self.history.record(self.cluster.now(), readings);
+        commands
     }
+}
+
+fn measured_services(state: &ClusterState) -> impl Iterator<Item = &Arc<Service>> {
+    let active = state.services.values().filter(|service| !service.removing && !service.stopped);
+    active.filter(|service| service.spec.autoscale.is_some() || !service.spec.metrics.is_empty())
 }
 
 impl Watched {
     fn new(autoscale: Autoscale) -> Self {
-        Self { autoscale, looks: Samples::default(), problem: (None, 0) }
+        Self { autoscale, samples: Samples::default(), problem: (None, 0) }
     }
 
-    fn look(&mut self, service: &Service, load: Load, problem: Option<String>, now: Duration) -> Vec<Command> {
+    fn observe(&mut self, service: &Service, measurement: &Measurement, now: Duration) -> Vec<Command> {
         let mut commands = Vec::new();
         let id = || service.id.clone();
-        if self.problem.0 != problem {
-            self.problem = (problem, 0);
+        if self.problem.0 != measurement.problem {
+            self.problem = (measurement.problem.clone(), 0);
         }
         self.problem.1 = self.problem.1.saturating_add(1);
         if self.problem.1 >= STABLE_SAMPLES && self.problem.0 != service.unmeasured {
             commands.push(Command::SetUnmeasured { service: id(), why: self.problem.0.clone() });
         }
-        let Some(from) = service.replicas() else { return commands };
-        if let Some(Decision { to, why }) = self.looks.decide(&self.autoscale, from, load, now) {
+        let (Some(from), Some(load)) = (service.replicas(), measurement.load) else { return commands };
+        if let Some(Decision { to, mut why }) = self.samples.decide(&self.autoscale, from, load, now) {
+            if let Some(warning) = measurement.warning.as_ref().filter(|_| to > from) {
+                why = format!("{why}; {warning}");
+            }
             commands.push(Command::Autoscale { service: id(), from, to, why });
         }
         commands
     }
-}
 
-/// One replica's load, in thousandths like the target.
-fn replica_load(service: &Service, measure: Measure, used: Use) -> u64 {
-    let percent =
-        |thousandths: u128, whole: u64| u64::try_from(thousandths * 100 / u128::from(whole.max(1))).unwrap_or(u64::MAX);
-    match measure {
-        // CPU nanoseconds per second are billionths of a core.
-        Measure::Cpu => percent(used.rate.into(), service.spec.cpu_share()),
-        Measure::Memory => {
-            let bytes = u128::from(used.last) * u128::from(MILLI);
-            service.spec.memory_share().map_or(0, |share| percent(bytes, share))
-        }
-        // Microseconds per second.
-        Measure::Pressure => percent(used.rate.into(), 1_000_000),
-        Measure::Requests => used.rate,
+    /// Adds the autoscaler's series and warnings to the reading.
+    fn describe(&self, state: &ClusterState, service: &Service, measurement: Measurement, reading: &mut Reading) {
+        let desired = f64::from(service.replicas().unwrap_or(0));
+        let ready = state
+            .tasks_of(&service.id)
+            .filter(|task| task.desired == Desired::Run && task.is_up() && !task.is_unknown());
+        let values = [
+            (Kind::Load, measurement.value),
+            (Kind::Target, Ok(desired * self.autoscale.target as f64 / MILLI as f64)),
+            (Kind::DesiredReplicas, Ok(desired)),
+            (Kind::ReadyReplicas, Ok(ready.count() as f64)),
+        ];
+        reading.values.extend(values.map(|(kind, value)| ((kind, self.autoscale.load_name()), value)));
+        reading.warnings.extend(measurement.warning.into_iter().chain(self.samples.held_because.clone()));
     }
 }

@@ -14,7 +14,7 @@ use roster_model::{
     id::{NodeId, ServiceId, TaskId},
     spec::MILLI,
 };
-use roster_proto::wire::{self, task_figure};
+use roster_proto::wire::{self, metric_sample::Outcome, task_figure};
 use tokio::time::Instant;
 
 /// Averaging window for a task's metric.
@@ -37,6 +37,10 @@ struct NodeSamples {
     tasks: BTreeMap<TaskId, Result<Series, String>>,
     /// Refused connections.
     refused: BTreeMap<ServiceId, Series>,
+    /// Requests in flight, by task.
+    in_flight: BTreeMap<String, u64>,
+    /// Custom metrics, by task and name.
+    metrics: BTreeMap<(String, String), Outcome>,
 }
 
 /// Time series of one metric: the time since the host's boot, with the usage up to then.
@@ -77,8 +81,16 @@ impl UsageStore {
             memory: Series::default(),
             tasks: BTreeMap::new(),
             refused: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
+            metrics: BTreeMap::new(),
         });
         known.record = now;
+        known.in_flight = figures.in_flight;
+        known.metrics = figures
+            .metrics
+            .into_iter()
+            .filter_map(|sample| Some(((sample.task, sample.name), sample.outcome?)))
+            .collect_map();
         for (course, figure) in [(&mut known.cpu, figures.cpu), (&mut known.memory, figures.memory)] {
             match figure {
                 Some(figure) => course.note(at, figure, HOST_WINDOW),
@@ -129,6 +141,15 @@ impl UsageStore {
         }
     }
 
+    pub(super) fn in_flight(&self, node: &NodeId, task: &TaskId, now: Instant) -> Option<u64> {
+        self.0.lock().get(node).filter(|samples| samples.record + STALE > now)?.in_flight.get(task.as_str()).copied()
+    }
+
+    pub(super) fn metric(&self, node: &NodeId, task: &TaskId, name: &str, now: Instant) -> Option<Outcome> {
+        let key = (task.to_string(), name.to_owned());
+        self.0.lock().get(node).filter(|samples| samples.record + STALE > now)?.metrics.get(&key).cloned()
+    }
+
     /// A host's CPU usage, in nanoseconds, and its memory usage.
     pub(super) fn of_host(&self, node: &NodeId, now: Instant) -> Option<(Use, Use)> {
         let all = self.0.lock();
@@ -173,6 +194,7 @@ mod tests {
             memory: Some(7),
             tasks,
             refused: [("s/web".to_owned(), value)].into(),
+            ..wire::Figures::default()
         }
     }
 

@@ -15,10 +15,18 @@ use roster_model::{
     node::{Node, NodeState},
     report::{RunState, ServiceView},
 };
+use roster_proto::wire::metric_series::Kind;
+
+use crate::leader::metric_history::MetricHistory;
 
 type Labels = Vec<(&'static str, String)>;
 
-pub(super) fn encode(state: &ClusterState, clock: &Clock, encoder: &mut DescriptorEncoder) -> fmt::Result {
+pub(super) fn encode(
+    state: &ClusterState,
+    clock: &Clock,
+    history: &MetricHistory,
+    encoder: &mut DescriptorEncoder,
+) -> fmt::Result {
     let mut gauges = |name: &str, help: &str, series: Vec<(Labels, f64)>| {
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         series.iter().try_for_each(|(labels, value)| ConstGauge::new(*value).encode(family.encode_family(labels)?))
@@ -36,6 +44,22 @@ pub(super) fn encode(state: &ClusterState, clock: &Clock, encoder: &mut Descript
     let in_state = |view: &ServiceView| (labels(&view.id, Some(("state", &view.state().to_string()))), 1.0);
     gauges("service_state", "1 for the service's current state", services.iter().chain(&jobs).map(in_state).collect())?;
     gauges("job_failed", "1 if the job's last run failed", each(&jobs, |job| has_failed(job).into()))?;
+
+    let (mut custom, mut loads, mut targets) = (Vec::new(), Vec::new(), Vec::new());
+    for (id, service) in &state.services {
+        let measure = service.spec.autoscale.as_ref().map(|autoscale| ("measure", autoscale.measure.as_str()));
+        for series in history.read(id, None).unwrap_or_default().series {
+            match (series.kind(), series.value) {
+                (Kind::Custom, Some(value)) => custom.push((labels(id, Some(("metric", &series.name))), value)),
+                (Kind::Load, Some(value)) => loads.push((labels(id, measure), value)),
+                (Kind::Target, Some(value)) => targets.push((labels(id, measure), value)),
+                _ => {}
+            }
+        }
+    }
+    gauges("service_metric", "A metric of x-metrics, summed over the replicas", custom)?;
+    gauges("service_autoscale_load", "The total load that the service is autoscaled on", loads)?;
+    gauges("service_autoscale_target", "The target per replica times the desired replicas", targets)?;
 
     let is_known = |incident: &&Incident| state.services.get(&incident.service).is_some_and(|it| it.is_applied());
     let incidents = state.incidents.iter().map(|incident| &**incident).filter(is_known);

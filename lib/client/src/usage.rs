@@ -1,6 +1,6 @@
-//! Reads past resource usage.
+//! Reads past resource usage, and services' metrics.
 
-use roster_proto::wire::{UsageHistoryRequest, UsageHistoryResponse};
+use roster_proto::wire::{MetricsRequest, ServiceMetrics, UsageHistoryRequest, UsageHistoryResponse};
 use tonic::Status;
 
 use crate::Containers;
@@ -26,6 +26,19 @@ async fn collect(containers: &mut Containers, request: UsageHistoryRequest) -> R
     while let Some(UsageHistoryResponse { series, gaps }) = stream.message().await? {
         all.series.extend(series);
         all.gaps.extend(gaps);
+    }
+    Ok(all)
+}
+
+/// Custom metrics and autoscaling loads. Controllers before 0.6.0 have none.
+pub async fn metrics(mut containers: Containers, request: MetricsRequest) -> Result<Vec<ServiceMetrics>, Status> {
+    let mut stream = match containers.metrics(request).await {
+        Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(Vec::new()),
+        response => response?.into_inner(),
+    };
+    let mut all = Vec::new();
+    while let Some(service) = stream.message().await? {
+        all.push(service);
     }
     Ok(all)
 }

@@ -206,9 +206,12 @@ pub(super) const DEPLOY: Section = Section {
 pub(super) const AUTOSCALE: Section = Section {
     name: "`x-autoscale`",
     path: "`x-autoscale`",
-    known: &["min", "max", "cpu", "memory", "pressure", "requests", "down_after"],
+    known: &["min", "max", "cpu", "memory", "pressure", "requests", "concurrency", "metric", "target", "down_after"],
     later: &[],
 };
+
+pub(super) const METRIC: Section =
+    Section { name: "a metric", path: "`x-metrics`", known: &["command", "interval", "timeout"], later: &[] };
 
 pub(super) const PLACEMENT: Section = Section {
     name: "`placement`",
@@ -450,6 +453,7 @@ mod tests {
             &SERVICE,
             &DEPLOY,
             &AUTOSCALE,
+            &METRIC,
             &RESOURCES,
             &LIMITS,
             &RESERVATIONS,

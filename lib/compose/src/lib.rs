@@ -59,6 +59,7 @@ mod limits;
 mod locate;
 mod logging;
 mod merge;
+mod metrics;
 mod mounts;
 mod names;
 mod networks;
@@ -441,6 +442,7 @@ fn services(
             context.fit::<()>(*span, Err(unfit));
         }
     }
+    autoscale::check_metrics(context, entries, &services, left_out);
     depends::check(context, &services, &waits, left_out, is_named);
     Some((services, images))
 }

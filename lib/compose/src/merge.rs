@@ -50,7 +50,7 @@ fn rule(path: &[&str]) -> Rule {
 
 fn service_rule(path: &[&str]) -> Rule {
     match path {
-        ["command" | "entrypoint"] | ["ulimits", _] => Rule::Replace,
+        ["command" | "entrypoint"] | ["ulimits" | "x-metrics", _] => Rule::Replace,
         ["healthcheck" | "x-readiness", "test"] | ["healthcheck" | "x-readiness", "x-http", "status"] => Rule::Replace,
         ["environment" | "labels" | "annotations" | "sysctls"]
         | ["deploy", "labels"]

@@ -12,7 +12,7 @@ use crate::{
     ignored_keys::{self, PullPolicy},
     json, kernel,
     keys::SERVICE,
-    limits, mounts, networks, placement,
+    limits, metrics, mounts, networks, placement,
     ports::{self, Placed},
     problem::{Span, quoted},
     rights, schedule, secrets,
@@ -27,7 +27,8 @@ const AFFINITY: &str = "x-affinity";
 const CANARY: &str = "x-canary";
 const DOCKER_API: &str = roster_model::spec::docker_api::KEY;
 /// The extension keys that Roster itself reads.
-const OWN: [&str; 6] = [SINGLETON, health::READINESS_KEY, AFFINITY, CANARY, autoscale::KEY, schedule::KEY];
+const OWN: [&str; 7] =
+    [SINGLETON, health::READINESS_KEY, AFFINITY, CANARY, autoscale::KEY, metrics::KEY, schedule::KEY];
 
 pub(super) struct Service {
     pub(super) spec: ServiceSpec,
@@ -125,6 +126,8 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
         }),
     };
     let depends = depends::read(context, &fields, task.shares_with());
+    let metrics = metrics::read(context, &fields);
+    let is_read = |key: &str| if key == metrics::KEY { !metrics.is_empty() } else { OWN.contains(&key) };
     let spec = ServiceSpec {
         endpoint_mode: EndpointMode::default(),
         affinity: affinity(context, &fields),
@@ -144,11 +147,12 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
         restart: deploy.restart,
         update: deploy.update,
         labels: deploy.labels,
-        extensions: fields.extensions().filter(|entry| !OWN.contains(&entry.key.as_str())).map(extension).collect_map(),
+        extensions: fields.extensions().filter(|entry| !is_read(&entry.key)).map(extension).collect_map(),
+        metrics,
         depends_on: depends.on,
         task,
     };
-    autoscale::check(context, &fields, &spec);
+    autoscale::check(context, &entry.key, &fields, &spec);
     docker_api::check(context, &fields, &spec);
     Some(Service {
         spec,

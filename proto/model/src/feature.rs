@@ -41,6 +41,8 @@ pub enum Feature {
     Ipv6Ports,
     /// Faults that degrade the overlay between groups of nodes. No spec requires it.
     Links,
+    /// Custom metrics, and counting requests in flight.
+    Metrics,
     /// User-defined networks, and all name resolution settings other than the container's own hostname.
     Networks,
     /// Reaching containers on other hosts. No spec requires it.
@@ -89,7 +91,7 @@ pub enum Feature {
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 38] = [
+    pub const ALL: [Self; 39] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
@@ -107,6 +109,7 @@ impl Feature {
         Self::Ipv6,
         Self::Ipv6Ports,
         Self::Links,
+        Self::Metrics,
         Self::Networks,
         Self::Overlay,
         Self::Placement,
@@ -149,6 +152,7 @@ impl Feature {
             Self::Ipv6 => "ipv6",
             Self::Ipv6Ports => "ipv6_ports",
             Self::Links => "links",
+            Self::Metrics => "metrics",
             Self::Networks => "networks",
             Self::Overlay => "overlay",
             Self::Placement => "placement",
@@ -210,6 +214,7 @@ impl ServiceSpec {
         let mut features = self.task.features();
         features.extend((!self.depends_on.is_empty()).then_some(Feature::DependsOn));
         features.extend(self.autoscale.is_some().then_some(Feature::Autoscale));
+        features.extend(self.uses_metrics().then_some(Feature::Metrics));
         features.extend(self.affinity.then_some(Feature::Networks));
         features.extend((self.placement != Placement::default()).then_some(Feature::Placement));
         let acts = self.update.failure_action != FailureAction::Pause || self.update.max_failure_ratio > 0;

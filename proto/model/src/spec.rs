@@ -21,6 +21,7 @@ pub(crate) mod host_ip;
 mod kernel;
 pub(crate) mod local_pin;
 mod logging;
+mod metrics;
 pub mod naming;
 mod networks;
 pub mod order;
@@ -46,6 +47,7 @@ pub use self::{
         NetworkProbe, ProbeProtocol,
     },
     kernel::{BlockIo, Controls, KernelSettings, MemorySwap, Ulimit},
+    metrics::{MAX_METRICS, MetricProbe, MetricRef},
     networks::{Connection, DEFAULT_NETWORK, EndpointMode, ExtraHost, HostAddress, Names, NetworkSpec},
     order::{Condition, Dependency},
     placement::{Attribute, Constraint, Placement, PlacementError},
@@ -107,6 +109,9 @@ pub struct ServiceSpec {
     /// Scales the replica count with the load. `mode` gives the initial count.
     #[serde(default, skip_serializing_if = "is_default")]
     pub autoscale: Option<Autoscale>,
+    /// `x-metrics`, by name. Changing them replaces no task.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub metrics: BTreeMap<String, MetricProbe>,
     /// Its containers run to completion: `replicated-job`, `global-job`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub job: bool,
@@ -567,6 +572,7 @@ impl ServiceSpec {
             schedule: None,
             canary: 0,
             autoscale: None,
+            metrics: BTreeMap::new(),
             job: false,
             pins: BTreeMap::new(),
             volume_pins: BTreeMap::new(),

@@ -88,6 +88,7 @@ impl From<ServiceSpec> for wire::ServiceSpec {
             schedule: spec.schedule.map(Into::into),
             canary: spec.canary,
             autoscale: spec.autoscale.map(Into::into),
+            metrics: spec.metrics.into_iter().map(|(name, probe)| (name, probe.into())).collect_map(),
             job: spec.job,
             pins: spec.pins.into_iter().map(|(source, pin)| (source.display().to_string(), pin)).collect_map(),
             volume_pins: spec
@@ -127,6 +128,7 @@ impl TryFrom<wire::ServiceSpec> for ServiceSpec {
             schedule: optional("schedule", spec.schedule)?,
             canary: spec.canary,
             autoscale: optional("autoscale", spec.autoscale)?,
+            metrics: spec.metrics.into_iter().map(|(name, probe)| (name, probe.into())).collect_map(),
             job: spec.job,
             pins: spec.pins.into_iter().map(|(source, pin)| (source.into(), pin)).collect_map(),
             volume_pins: spec.volume_pins.into_iter().map(|(target, pin)| (target.into(), pin)).collect_map(),

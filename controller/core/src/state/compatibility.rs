@@ -15,9 +15,9 @@ use super::{
 };
 use crate::protocol::{
     ACCESS_END, ANONYMOUS_VOLUMES, COLD_START, CONVERGENCE, DATA, FALLBACK, FEATURES, IMAGE_ARCHITECTURES, JOURNALD,
-    LARGEST_MEMORY_USER, LATE_RENEWAL, LINKS, LOCAL_PINS, MISSED_TAGS, MOVES, PAST_RUNS, PLAIN, PROBES, PROJECT_FILES,
-    REPLACED_CERTIFICATES, RESOURCE_CONDITIONS, SAFE_UPDATES, SNAPSHOTS, STABLE_ADDRESSES, STACK_PROJECTS, SUBNET_POOL,
-    UNLIMITED_PIDS, WRITTEN_VOLUMES, needed_for,
+    LARGEST_MEMORY_USER, LATE_RENEWAL, LINKS, LOCAL_PINS, METRICS, MISSED_TAGS, MOVES, PAST_RUNS, PLAIN, PROBES,
+    PROJECT_FILES, REPLACED_CERTIFICATES, RESOURCE_CONDITIONS, SAFE_UPDATES, SNAPSHOTS, STABLE_ADDRESSES,
+    STACK_PROJECTS, SUBNET_POOL, UNLIMITED_PIDS, WRITTEN_VOLUMES, needed_for,
 };
 
 impl ClusterState {
@@ -99,6 +99,7 @@ impl ClusterState {
         let needed = [
             (self.needs_convergence(), CONVERGENCE),
             (self.services.values().any(|service| service.spec.unlimited_pids), UNLIMITED_PIDS),
+            (self.needs_metrics(), METRICS),
             (needs_snapshots, SNAPSHOTS),
             (needs_fallback, FALLBACK),
             (needs_replaced_certificates, REPLACED_CERTIFICATES),
@@ -143,6 +144,13 @@ impl ClusterState {
         let has_readiness = self.holds_cause(|cause| matches!(cause, Cause::NotReady { .. }));
         oldest.chain(features.map(needed_for)).chain(has_readiness.then_some(PROBES)).fold(*own.start(), u32::max)
             ..=*own.end()
+    }
+
+    fn needs_metrics(&self) -> bool {
+        self.services.values().any(|service| {
+            service.spec.uses_metrics()
+                || service.rollout.earlier.as_ref().is_some_and(|earlier| earlier.spec.uses_metrics())
+        })
     }
 
     fn needs_convergence(&self) -> bool {

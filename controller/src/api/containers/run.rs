@@ -188,6 +188,7 @@ fn once(of: &ServiceSpec, request: wire::RunRequest) -> Result<ServiceSpec, Stat
         placement: Placement { constraints: of.placement.constraints.clone(), ..Placement::default() },
         affinity: false,
         autoscale: None,
+        metrics: BTreeMap::new(),
         job: false,
         pins: of.pins.clone(),
         volume_pins: of.volume_pins.clone(),

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use roster_model::spec::{
-    HTTP_STATUSES, HealthTest, Healthcheck, Hook, HttpProbe, MAX_PROBE_ITEMS, MIN_NETWORK_PROBE_INTERVAL, NetworkProbe,
-    ProbeProtocol, TaskSpec,
+    HTTP_STATUSES, HealthTest, Healthcheck, Hook, HttpProbe, MAX_METRICS, MAX_PROBE_ITEMS, MIN_NETWORK_PROBE_INTERVAL,
+    MetricProbe, NetworkProbe, ProbeProtocol, ServiceSpec, TaskSpec,
 };
 
 use super::Problems;
@@ -26,6 +26,18 @@ impl Problems {
             });
             self.require(hooks.len() <= MAX_PROBE_ITEMS, &at, || format!("has more than {MAX_PROBE_ITEMS} commands"));
             hooks.iter().take(MAX_PROBE_ITEMS).for_each(|hook| self.hook(&at, hook));
+        }
+    }
+
+    /// References to metrics are not checked: their service may be removed separately, which the autoscaler reports.
+    pub(super) fn metrics(&mut self, at: &str, service: &ServiceSpec) {
+        self.require(service.metrics.len() <= MAX_METRICS, at, || format!("has more than {MAX_METRICS} metrics"));
+        for (name, probe) in service.metrics.iter().take(MAX_METRICS) {
+            self.check(
+                at,
+                MetricProbe::check_name(name).and_then(|()| probe.check()).map_err(|error| error.to_string()),
+            );
+            self.arguments(at, &probe.command);
         }
     }
 

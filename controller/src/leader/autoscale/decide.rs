@@ -18,12 +18,18 @@
 //! once the earlier sample shows the load starting to rise, the later one covers only the new load: a jump causes one
 //! decision, with the right count. A rise that is small next to the load's recent noise must show in longer means.
 //! **Scaling down** goes to the count for the mean of the whole delay, or for the highest load that lasted longer than a
-//! peak.
+//! peak. With `requests`, [`slowdown`] may keep more.
+//!
+//! **A custom metric** is followed exactly, without a dead band or a filter for noise: it may be the user's own policy,
+//! and a single job in a queue needs a worker.
+
+mod slowdown;
 
 use std::{collections::VecDeque, time::Duration};
 
 use roster_model::spec::{Autoscale, MILLI, Measure, Thousandths};
 
+use self::slowdown::SlowdownDetector;
 use crate::leader::usage::TASK_WINDOW;
 
 /// Interval between samples. Metrics are at most this old.
@@ -41,6 +47,7 @@ const GAP: Duration = Duration::from_secs(5);
 const BAND: u64 = 5;
 /// Added replicas have lowered the usage of each if it is below this percentage of what it was.
 const LOWERED_PERCENT: u64 = 95;
+const AT_MAX: &str = ", and no more replicas are allowed";
 
 /// A service's load at one point in time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,6 +58,8 @@ pub(super) struct Load {
     pub(super) measured: u32,
     /// The replicas that fit on no node, and so have no load.
     pub(super) unplaced: u32,
+    /// The counted replicas' requests in flight, in thousandths.
+    pub(super) in_flight: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,6 +76,9 @@ pub(super) struct Samples {
     last_up: Option<Duration>,
     /// The load for which replicas were first added, since they were last removed.
     first_up: Option<Load>,
+    slowdown: SlowdownDetector,
+    /// Why the last sample kept more replicas than its load needs.
+    pub(super) held_because: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -90,6 +102,10 @@ impl Samples {
             self.recent.clear();
         }
         let unknown = replicas.saturating_sub(load.measured).saturating_sub(load.unplaced);
+        self.held_because = None;
+        if autoscale.measure == Measure::Requests && unknown == 0 {
+            self.slowdown.observe(load.total, load.in_flight);
+        }
         self.recent.push_front(Sample { at: now, total: load.total, unknown });
         let in_delay = self
             .recent
@@ -106,14 +122,26 @@ impl Samples {
             return Some(decision);
         }
         let in_delay = in_delay.filter(|_| self.last_up.is_none_or(|at| at + autoscale.down_after < now))?;
-        let level = sustained_load(&totals, in_delay)?;
+        let level = match autoscale.measure {
+            Measure::Metric => *totals.get(..in_delay)?.iter().max()?,
+            _ => sustained_load(&totals, in_delay)?,
+        };
         let unknown = self.recent.iter().take(in_delay).map(|sample| sample.unknown).max()?;
-        let to = within_bounds(autoscale, level.div_ceil(autoscale.target.max(1)).saturating_add(unknown.into()));
+        let mut to = within_bounds(autoscale, level.div_ceil(autoscale.target.max(1)).saturating_add(unknown.into()));
+        let mut why = words(autoscale, level, Some(autoscale.down_after));
+        if let Some(slowdown) = self.slowdown.current() {
+            let kept = within_bounds(autoscale, slowdown.replicas(autoscale.target)).min(replicas);
+            if kept > to {
+                let reason = format!("{kept} replicas are kept, because {slowdown}");
+                (to, why) = (kept, format!("{why}; {reason}"));
+                self.held_because = Some(reason);
+            }
+        }
         if to >= replicas {
             return None;
         }
         self.first_up = None;
-        Some(Decision { to, why: words(autoscale, level, Some(autoscale.down_after)) })
+        Some(Decision { to, why })
     }
 }
 
@@ -136,6 +164,12 @@ fn memory_warning(first: Load, now: Load, is_last_step: bool) -> String {
 
 /// `totals` begin with the newest.
 fn up(autoscale: &Autoscale, replicas: u32, totals: &[u64]) -> Option<Decision> {
+    if autoscale.measure == Measure::Metric {
+        let needed = totals[0].div_ceil(autoscale.target.max(1));
+        let (to, remark) =
+            (within_bounds(autoscale, needed), if needed > u64::from(autoscale.max) { AT_MAX } else { "" });
+        return (to > replicas).then(|| Decision { to, why: words(autoscale, totals[0], None) + remark });
+    }
     let noise = noise(&totals[..totals.len().min(NOISE_SAMPLES)]);
     UP_WINDOWS.into_iter().find_map(|(length, factor)| {
         let replicas_for =
@@ -146,7 +180,7 @@ fn up(autoscale: &Autoscale, replicas: u32, totals: &[u64]) -> Option<Decision> 
         let total = mean(&totals[..length]).min(totals[0]);
         let to = within_bounds(autoscale, needed(total));
         let remark = if needed(total) > u64::from(autoscale.max) {
-            ", and no more replicas are allowed"
+            AT_MAX
         } else if to < within_bounds(autoscale, replicas_for(total)) {
             "; the load fluctuates, so further replicas follow only if it stays that high"
         } else {
@@ -192,7 +226,8 @@ fn words(autoscale: &Autoscale, total: u64, at_most_for: Option<Duration>) -> St
         Measure::Cpu => (format!("{total} % CPU in total"), " %"),
         Measure::Memory => (format!("{total} % memory in total"), " %"),
         Measure::Pressure => (format!("{total} % CPU pressure in total"), " %"),
-        Measure::Requests => (format!("{total} requests per second"), ""),
+        Measure::Requests | Measure::Concurrency => (format!("{total} {}", autoscale.load_name()), ""),
+        Measure::Metric => (format!("{total} of {}", autoscale.load_name()), ""),
     };
     match at_most_for {
         None => format!("{load}, target {target}{percent} per replica"),

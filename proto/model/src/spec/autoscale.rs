@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Mode, ServiceSpec, rules::RuleError};
+use super::{MetricRef, Mode, ServiceSpec, rules::RuleError};
 
 /// The scale of [`Autoscale::target`].
 pub const MILLI: u64 = 1_000;
@@ -12,15 +12,18 @@ pub const MILLI: u64 = 1_000;
 pub const DOWN_AFTER: Duration = Duration::from_secs(60);
 pub const MAX_DOWN_AFTER: Duration = Duration::from_secs(3600);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Autoscale {
     pub min: u32,
     pub max: u32,
     pub measure: Measure,
-    /// The target per replica, in thousandths of a percent or of a request per second.
+    /// The target per replica, in thousandths of the measure's unit.
     pub target: u64,
     /// How long the load must stay low enough before scaling down.
     pub down_after: Duration,
+    /// Set exactly with [`Measure::Metric`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metric: Option<MetricRef>,
 }
 
 /// The metric that is measured for each replica.
@@ -34,10 +37,25 @@ pub enum Measure {
     Pressure,
     /// Requests per second.
     Requests,
+    /// Requests in flight.
+    Concurrency,
+    /// The custom metric [`Autoscale::metric`].
+    Metric,
 }
 
 impl Measure {
-    pub const ALL: [Self; 4] = [Self::Cpu, Self::Memory, Self::Pressure, Self::Requests];
+    pub const ALL: [Self; 6] =
+        [Self::Cpu, Self::Memory, Self::Pressure, Self::Requests, Self::Concurrency, Self::Metric];
+
+    /// Whether it is measured from the clients' connections.
+    pub fn counts_requests(self) -> bool {
+        matches!(self, Self::Requests | Self::Concurrency)
+    }
+
+    /// The key that has the target in a Compose file.
+    pub fn target_key(self) -> &'static str {
+        if self == Self::Metric { "target" } else { self.as_str() }
+    }
 
     /// The key in a Compose file.
     pub fn as_str(self) -> &'static str {
@@ -46,24 +64,48 @@ impl Measure {
             Self::Memory => "memory",
             Self::Pressure => "pressure",
             Self::Requests => "requests",
+            Self::Concurrency => "concurrency",
+            Self::Metric => "metric",
         }
     }
 }
 
 impl Autoscale {
+    /// What is measured, as a label: `requests in flight`, `redis/queue`.
+    pub fn load_name(&self) -> String {
+        match self.measure {
+            Measure::Cpu => "% cpu".to_owned(),
+            Measure::Memory => "% memory".to_owned(),
+            Measure::Pressure => "% cpu pressure".to_owned(),
+            Measure::Requests => "requests per second".to_owned(),
+            Measure::Concurrency => "requests in flight".to_owned(),
+            Measure::Metric => self.metric.as_ref().map(MetricRef::to_string).unwrap_or_default(),
+        }
+    }
+
     /// Returns the conflicts with the rest of the service's spec, each with the key that it concerns. `on_networks`:
     /// the service is attached to networks, and sets no `network_mode`.
-    pub fn problems(&self, spec: &ServiceSpec, on_networks: bool) -> Vec<(&'static str, RuleError)> {
+    pub fn problems(&self, name: &str, spec: &ServiceSpec, on_networks: bool) -> Vec<(&'static str, RuleError)> {
         let mut found = Vec::new();
         let mut refuse = |key, what: &str, help: &str| found.push((key, RuleError::new(what, help)));
-        if self.min == 0 {
-            refuse("min", "`min`: without a replica there is nothing to measure", "write 1 or more");
+        if self.metric.is_some() != (self.measure == Measure::Metric) {
+            refuse("metric", "`metric` does not match the measure", "name a metric only to scale on it");
+        }
+        if self.max == 0 && self.min == 0 {
+            refuse("max", "`max` cannot be 0", "write 1 or more");
+        }
+        if self.min == 0 && self.metric.as_ref().is_none_or(|metric| metric.service.as_str() == name) {
+            refuse(
+                "min",
+                "`min`: without a replica there is nothing to measure",
+                "write 1 or more, or scale on another service's `metric`",
+            );
         }
         if self.max < self.min {
             refuse("max", "`max` is less than `min`", "write the larger number as `max`");
         }
         if self.target == 0 {
-            refuse(self.measure.as_str(), "the target cannot be 0", "write the target load per replica");
+            refuse(self.measure.target_key(), "the target cannot be 0", "write the target load per replica");
         }
         if self.down_after > MAX_DOWN_AFTER {
             refuse("down_after", "`down_after` is longer than an hour", "write at most 1h");
@@ -84,15 +126,21 @@ impl Autoscale {
             let what = "`memory` is a percentage of the memory reservation or limit, and the service sets neither";
             refuse("memory", what, "set `deploy.resources.limits.memory`");
         }
-        if self.measure == Measure::Requests && !on_networks {
-            let what = "`requests` are only counted on networks, not with `network_mode`";
-            refuse("requests", what, "remove `network_mode`, or measure `cpu`");
+        if self.measure.counts_requests() && !on_networks {
+            let what = "requests are only counted on networks, not with `network_mode`";
+            refuse(self.measure.as_str(), what, "remove `network_mode`, or measure `cpu`");
         }
         found
     }
 }
 
 impl ServiceSpec {
+    /// Whether it has custom metrics, or scales on one or on requests in flight.
+    pub fn uses_metrics(&self) -> bool {
+        let measure = self.autoscale.as_ref().map(|autoscale| autoscale.measure);
+        !self.metrics.is_empty() || matches!(measure, Some(Measure::Concurrency | Measure::Metric))
+    }
+
     /// The amount of CPU that counts as 100%, in billionths of a core.
     pub fn cpu_share(&self) -> u64 {
         let resources = &self.task.resources;
@@ -130,12 +178,7 @@ impl fmt::Display for Thousandths {
 impl fmt::Display for Autoscale {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let target = Thousandths(self.target);
-        write!(f, "{} to {} replicas, ", self.min, self.max)?;
-        match self.measure {
-            Measure::Cpu => write!(f, "{target} % cpu per replica"),
-            Measure::Memory => write!(f, "{target} % memory per replica"),
-            Measure::Pressure => write!(f, "{target} % cpu pressure per replica"),
-            Measure::Requests => write!(f, "{target} requests per second per replica"),
-        }
+        let of = if self.measure == Measure::Metric { " of" } else { "" };
+        write!(f, "{} to {} replicas, {target}{of} {} per replica", self.min, self.max, self.load_name())
     }
 }

@@ -8,8 +8,8 @@ use super::{
     mounts::Pins,
 };
 use crate::spec::{
-    Autoscale, Dependency, EndpointMode, FailureAction, LogLimits, Mode, Overlap, Placement, RestartCondition,
-    RestartPolicy, Schedule, ServiceSpec, Thousandths, UpdateOrder, UpdatePolicy, WHOLE,
+    Autoscale, Dependency, EndpointMode, FailureAction, LogLimits, MetricProbe, Mode, Overlap, Placement,
+    RestartCondition, RestartPolicy, Schedule, ServiceSpec, Thousandths, UpdateOrder, UpdatePolicy, WHOLE,
 };
 
 pub(super) fn map(spec: &ServiceSpec) -> Mapping {
@@ -28,6 +28,7 @@ pub(super) fn map(spec: &ServiceSpec) -> Mapping {
         schedule,
         canary,
         autoscale,
+        metrics,
         job,
         pins,
         volume_pins,
@@ -61,6 +62,11 @@ pub(super) fn map(spec: &ServiceSpec) -> Mapping {
     out.put("x-affinity", affinity.then_some("client"));
     out.put("x-canary", (*canary > 0).then_some(*canary));
     out.put("x-autoscale", autoscale.as_ref().map(autoscale_entry));
+    for (name, MetricProbe { command, interval, timeout }) in metrics {
+        out.put(&format!("x-metrics.{name}.command"), Entry::command(command));
+        out.put(&format!("x-metrics.{name}.interval"), Entry::duration(*interval));
+        out.put(&format!("x-metrics.{name}.timeout"), Entry::duration(*timeout));
+    }
     let mut dependencies = Map::new();
     for (name, dependency) in depends_on {
         let Entry { json, text } = dependency_entry(dependency);
@@ -139,12 +145,13 @@ fn put_schedule(out: &mut Mapping, Schedule { cron, time_zone, overlap, starting
 }
 
 fn autoscale_entry(autoscale: &Autoscale) -> Entry {
-    let Autoscale { min, max, measure, target, down_after } = autoscale;
+    let Autoscale { min, max, measure, target, down_after, metric } = autoscale;
     let down_after = Entry::duration(*down_after);
     let json = object([
         ("min", json!(min)),
         ("max", json!(max)),
-        (measure.as_str(), Thousandths(*target).to_string().into()),
+        ("metric", json!(metric.as_ref().map(ToString::to_string))),
+        (measure.target_key(), Thousandths(*target).to_string().into()),
         ("down_after", down_after.json),
     ]);
     Entry::new(json, format_args!("{autoscale}, scale down after {}", down_after.text))

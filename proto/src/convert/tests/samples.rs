@@ -206,10 +206,12 @@ pub(super) fn full_spec() -> ServiceSpec {
         volume_pins: [("/cache".into(), false)].into(),
         project_sources: [("/srv/shop".into(), "digest".into())].into(),
         pins: [("/srv".into(), false)].into(),
+        metrics: [("queue".into(), MetricProbe::new(vec!["count".into()]))].into(),
         autoscale: Some(Autoscale {
             min: 2,
             max: 9,
-            measure: Measure::Requests,
+            measure: Measure::Metric,
+            metric: Some("redis/queue".parse().unwrap()),
             target: 50_500,
             down_after: Duration::from_secs(1),
         }),

@@ -139,7 +139,7 @@ pub(super) fn change_spec(spec: &mut ServiceSpec, options: &[&str]) {
                 let (min, max) = value.split_once('-').expect("MIN-MAX");
                 let (min, max) = (min.parse().expect("a number"), max.parse().expect("a number"));
                 let (measure, target, down_after) = (Measure::Cpu, 50 * MILLI, DOWN_AFTER);
-                spec.autoscale = Some(Autoscale { min, max, measure, target, down_after });
+                spec.autoscale = Some(Autoscale { min, max, measure, target, down_after, metric: None });
             }
             "volumes" => spec.task.mounts = value.split(',').map(volume).collect(),
             // The value is its `x-pin`, or `default`.

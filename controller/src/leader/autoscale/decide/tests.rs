@@ -7,6 +7,7 @@
 //! leader                                 another one leads, which has seen nothing
 //! ```
 
+mod demand;
 mod queues;
 
 use std::{collections::BTreeMap, fmt::Write, time::Duration};
@@ -26,8 +27,14 @@ struct Stage {
 }
 
 fn play(text: &str) -> String {
-    let autoscale =
-        Autoscale { min: 1, max: 10, measure: Measure::Requests, target: 50 * MILLI, down_after: DOWN_AFTER };
+    let autoscale = Autoscale {
+        min: 1,
+        max: 10,
+        measure: Measure::Requests,
+        target: 50 * MILLI,
+        down_after: DOWN_AFTER,
+        metric: None,
+    };
     let (looks, output) = (Samples::default(), String::new());
     let mut stage = Stage { autoscale, replicas: 1, starting: 0, looks, now: Duration::ZERO, output };
     for line in text.lines() {
@@ -76,7 +83,7 @@ impl Stage {
             self.now += SAMPLE_INTERVAL;
             let measured = self.replicas.saturating_sub(self.starting);
             let seen = total * MILLI * u64::from(measured) / u64::from(self.replicas.max(1));
-            let load = Load { total: seen, measured, unplaced: 0 };
+            let load = Load { total: seen, measured, ..Load::default() };
             if let Some(Decision { to, why }) = self.looks.decide(&self.autoscale, self.replicas, load, self.now) {
                 writeln!(self.output, "  {:>4} s  {} → {to}: {why}", self.now.as_secs(), self.replicas)
                     .expect("a string");
@@ -124,7 +131,7 @@ proptest! {
     ) {
         let max = min + more;
         let (target, down_after) = (target * MILLI, Duration::from_secs(down_after));
-        let autoscale = Autoscale { min, max, measure: Measure::Requests, target, down_after };
+        let autoscale = Autoscale { min, max, measure: Measure::Requests, target, down_after, metric: None };
         let (mut looks, mut replicas, mut now, mut last_up) = (Samples::default(), min, Duration::ZERO, None);
         let last = loads.last().map_or(0, |(load, _)| *load);
         let varying = loads.iter().flat_map(|(load, seconds)| (0..*seconds).map(|_| (*load, silent)));
@@ -134,7 +141,7 @@ proptest! {
             now += SAMPLE_INTERVAL;
             let measured = replicas.saturating_sub(silent);
             let total = load * MILLI * u64::from(measured) / u64::from(replicas);
-            if let Some(Decision { to, .. }) = looks.decide(&autoscale, replicas, Load { total, measured, unplaced: 0 }, now) {
+            if let Some(Decision { to, .. }) = looks.decide(&autoscale, replicas, Load { total, measured, ..Load::default() }, now) {
                 prop_assert!((min..=max).contains(&to) && to != replicas, "{replicas} → {to}");
                 if to > replicas {
                     last_up = Some(now);

@@ -17,7 +17,7 @@ fn simulate(
     let second = |second: usize| {
         let now = load(second, replicas);
         let total = (now.midpoint(std::mem::replace(&mut last, now)) * MILLI as f64) as u64;
-        let load = Load { total, measured: replicas, unplaced: 0 };
+        let load = Load { total, measured: replicas, ..Load::default() };
         replicas = samples
             .decide(autoscale, replicas, load, Duration::from_secs(second as u64))
             .map_or(replicas, |decision| decision.to);
@@ -26,8 +26,8 @@ fn simulate(
     (0..seconds).map(second).collect()
 }
 
-fn policy(measure: Measure, target: f64) -> Autoscale {
-    Autoscale { min: 1, max: 40, measure, target: (target * MILLI as f64) as u64, down_after: DOWN_AFTER }
+pub(super) fn policy(measure: Measure, target: f64) -> Autoscale {
+    Autoscale { min: 1, max: 40, measure, target: (target * MILLI as f64) as u64, down_after: DOWN_AFTER, metric: None }
 }
 
 /// Each replica is one server of the queue, and should be half busy.
@@ -91,7 +91,7 @@ fn healthchecks_do_not_keep_idle_replicas() {
 #[test]
 fn replicas_that_fit_nowhere_have_no_load() {
     let (autoscale, mut samples) = (policy(Measure::Requests, 5.0), Samples::default());
-    let load = Load { total: 3 * MILLI, measured: 1, unplaced: 7 };
+    let load = Load { total: 3 * MILLI, measured: 1, unplaced: 7, in_flight: 0 };
     let decision = (0..=60).find_map(|second| samples.decide(&autoscale, 8, load, Duration::from_secs(second)));
     assert_eq!(decision.unwrap().to, 1);
 }

@@ -1,0 +1,211 @@
+//! Adds up the agents' samples to a service's load and custom metrics.
+
+use std::sync::Arc;
+
+use roster_controller_core::state::{ClusterState, Service};
+use roster_controller_planner::Clock;
+use roster_model::{
+    cause::Cause,
+    feature::Feature,
+    id::ServiceId,
+    spec::{Autoscale, MILLI, Measure, MetricRef},
+    task::{Desired, Task},
+};
+use roster_proto::wire::metric_sample::Outcome;
+use tokio::time::Instant;
+
+use super::decide::Load;
+use crate::leader::usage::{UsageSample, UsageStore, Use};
+
+const OLD_AGENT: &str = "its node's agent is too old to report this metric: upgrade it";
+/// Replicas read a shared queue at different times, so their values differ by up to this fraction.
+const SHARED_TOLERANCE: f64 = 0.1;
+
+/// The cluster at one point in time.
+pub(super) struct Sampler<'a> {
+    pub(super) state: &'a ClusterState,
+    pub(super) usage: &'a UsageStore,
+    pub(super) clock: &'a Clock,
+    pub(super) now: Instant,
+}
+
+pub(super) struct Measurement {
+    /// `None`: the count must not change.
+    pub(super) load: Option<Load>,
+    /// The total for display, or why there is none.
+    pub(super) value: Result<f64, String>,
+    /// Why all or part of the load cannot be measured. It is stored, so it must not change from sample to sample.
+    pub(super) problem: Option<String>,
+    pub(super) warning: Option<String>,
+}
+
+/// A custom metric of one service.
+pub(super) struct MetricValues {
+    pub(super) sum: f64,
+    /// One for each replica that has reported. Never empty.
+    values: Vec<f64>,
+    /// Whether every replica on a node has reported.
+    is_complete: bool,
+}
+
+impl Sampler<'_> {
+    pub(super) fn measure(&self, service: &Service, autoscale: &Autoscale) -> Measurement {
+        match &autoscale.metric {
+            Some(metric) => self.custom_load(service, metric, autoscale.target as f64 / MILLI as f64),
+            None => self.built_in_load(service, autoscale),
+        }
+    }
+
+    /// Fails if the command fails in any replica that has started, because the sum would be wrong.
+    pub(super) fn metric(&self, service: &ServiceId, name: &str) -> Result<MetricValues, String> {
+        if !self.state.services.get(service).is_some_and(|service| service.spec.metrics.contains_key(name)) {
+            return Err(format!("no service {service} with this metric is deployed"));
+        }
+        let (mut values, mut is_complete) = (Vec::new(), true);
+        for task in
+            self.state.tasks_of(service).filter(|task| task.desired == Desired::Run && !task.status.state.is_terminal())
+        {
+            let Some(node) = &task.node else { continue };
+            if !self.state.node_knows(node, Feature::Metrics) {
+                return Err(format!("{} on {node}: {OLD_AGENT}", task.name()));
+            }
+            let has_started = task.status.has_come_up() || task.status.impairment.is_some();
+            match self.usage.metric(node, &task.id, name, self.now).filter(|_| has_started) {
+                Some(Outcome::Value(value)) => values.push(value),
+                Some(Outcome::Error(error)) => return Err(format!("{}: {error}", task.name())),
+                None => is_complete = false,
+            }
+        }
+        let sum: f64 = values.iter().sum();
+        if values.is_empty() {
+            Err(format!("no replica of {} is up and has reported it", service.name))
+        } else if !sum.is_finite() {
+            Err("the sum over the replicas is not a finite number".to_owned())
+        } else {
+            Ok(MetricValues { sum, values, is_complete })
+        }
+    }
+
+    fn custom_load(&self, service: &Service, metric: &MetricRef, target: f64) -> Measurement {
+        let source = ServiceId::new(service.id.stack.clone(), metric.service.clone());
+        let unknown = |error| Measurement {
+            load: None,
+            value: Err(error),
+            problem: Some(format!("{metric} has no usable value")),
+            warning: None,
+        };
+        let MetricValues { sum, values, is_complete } = match self.metric(&source, &metric.name) {
+            // Scripts often print -1 for an error.
+            Ok(MetricValues { sum, .. }) if sum < 0.0 => return unknown(format!("it is negative: {sum}")),
+            Ok(values) => values,
+            Err(error) => return unknown(error),
+        };
+        let mut load = Load { total: (sum * MILLI as f64).round() as u64, ..Load::default() };
+        let mut warning = None;
+        if source == service.id {
+            (load.measured, load.unplaced) = (values.len() as u32, self.unplaced(service));
+            warning = looks_shared(&values, target).then(|| {
+                format!(
+                    "all {} replicas report about the same {metric}. If they read one shared queue, the sum counts it \
+                     once for each: move the metric to a service with one replica, such as the queue's",
+                    values.len()
+                )
+            });
+        } else if is_complete {
+            // An incomplete sum leaves all replicas unmeasured, so it can add replicas, but not remove any.
+            load.measured = service.replicas().unwrap_or(0);
+        }
+        Measurement { load: Some(load), value: Ok(sum), problem: None, warning }
+    }
+
+    fn built_in_load(&self, service: &Service, autoscale: &Autoscale) -> Measurement {
+        let Self { state, clock, now, .. } = *self;
+        let feature = if autoscale.measure == Measure::Concurrency { Feature::Metrics } else { Feature::Autoscale };
+        let (mut load, mut problem) = (Load::default(), None);
+        let monitor = service.update_policy().monitor;
+        // A replica that has stopped being ready or healthy still counts, or an overloaded service would never be scaled up.
+        let counts = |task: &&Arc<Task>| {
+            let has_lasted = task.status.has_come_up() && clock.since_transition(task) >= monitor;
+            task.desired == Desired::Run
+                && (has_lasted || task.status.impairment.is_some())
+                && task.node.as_ref().is_some_and(|node| state.node_is_ready(node))
+        };
+        for task in state.tasks_of(&service.id).filter(counts) {
+            let Some(node) = &task.node else { continue };
+            let figure = match state.node_knows(node, feature) {
+                true => self.usage.of_task(node, &task.id, now),
+                false => UsageSample::Missing(OLD_AGENT.to_owned()),
+            };
+            match figure {
+                UsageSample::Known(used) => {
+                    load.total = load.total.saturating_add(replica_load(service, autoscale.measure, used));
+                    load.measured += 1;
+                    let in_flight = self.usage.in_flight(node, &task.id, now).unwrap_or(0);
+                    load.in_flight = load.in_flight.saturating_add(in_flight.saturating_mul(MILLI));
+                }
+                UsageSample::Missing(why) => {
+                    problem = problem.or_else(|| Some(format!("{} on {node}: {why}", task.name())))
+                }
+                UsageSample::Unknown => {}
+            }
+        }
+        let refusals = self.usage.refusal_rate(&service.id, now);
+        if autoscale.measure == Measure::Requests {
+            load.total = load.total.saturating_add(refusals);
+        }
+        let value = match load {
+            Load { measured: 0, total: 0, .. } => Err("no replica has been measured".to_owned()),
+            _ => Ok(load.total as f64 / MILLI as f64),
+        };
+        // Refused requests are never in flight, so the replicas do not show the demand.
+        if autoscale.measure == Measure::Concurrency && refusals > 0 {
+            load.measured = 0;
+        }
+        load.unplaced = self.unplaced(service);
+        Measurement { load: Some(load), value, problem, warning: None }
+    }
+
+    fn unplaced(&self, service: &Service) -> u32 {
+        let fits_nowhere =
+            |task: &&Arc<Task>| task.desired == Desired::Run && matches!(task.status.cause, Some(Cause::NoNode { .. }));
+        self.state.tasks_of(&service.id).filter(fits_nowhere).count().try_into().unwrap_or(u32::MAX)
+    }
+}
+
+/// Whether the replicas seem to report one shared value. Evenly balanced ones are similar too, but reach the target.
+fn looks_shared(values: &[f64], target: f64) -> bool {
+    let lowest = values.iter().copied().fold(f64::INFINITY, f64::min);
+    let tolerance = if lowest > target { SHARED_TOLERANCE } else { 0.0 };
+    values.len() > 1 && lowest > 0.0 && values.iter().all(|value| *value <= lowest * (1.0 + tolerance))
+}
+
+/// One replica's load, in thousandths like the target.
+fn replica_load(service: &Service, measure: Measure, used: Use) -> u64 {
+    let percent =
+        |thousandths: u128, whole: u64| u64::try_from(thousandths * 100 / u128::from(whole.max(1))).unwrap_or(u64::MAX);
+    match measure {
+        // CPU nanoseconds per second are billionths of a core.
+        Measure::Cpu => percent(used.rate.into(), service.spec.cpu_share()),
+        Measure::Memory => {
+            let bytes = u128::from(used.last) * u128::from(MILLI);
+            service.spec.memory_share().map_or(0, |share| percent(bytes, share))
+        }
+        // Microseconds per second.
+        Measure::Pressure => percent(used.rate.into(), 1_000_000),
+        Measure::Requests => used.rate,
+        Measure::Concurrency | Measure::Metric => used.last.saturating_mul(MILLI),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shared_queue_is_told_from_balanced_replicas() {
+        assert!(looks_shared(&[400.0, 391.0, 396.0], 20.0) && looks_shared(&[7.0, 7.0], 20.0));
+        for values in [&[400.0][..], &[0.0, 0.0], &[18.0, 19.0], &[400.0, 30.0]] {
+            assert!(!looks_shared(values, 20.0), "{values:?}");
+        }
+    }
+}
