@@ -1,13 +1,13 @@
 //! What a reader must know before relying on the result.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::{
     bottleneck::limiting_steps,
     grid::Grid,
-    imbalance,
+    idle_replicas,
     levels::{Level, levels},
-    number::{count, counted, listed, share},
+    number::{count, counted, share},
     record::{Experiment, METHOD},
     run_stats::RunStats,
 };
@@ -22,7 +22,7 @@ pub(crate) fn all(experiment: &Experiment, runs: &[RunStats]) -> impl Iterator<I
     let methods = runs.iter().filter(|run| run.doubts.is_empty()).map(|run| run.method);
     let others = [
         unready_replicas(&grid),
-        idle_replicas(&grid),
+        idle_replicas::caveat(&grid),
         few_users(experiment, &grid),
         few_requests(experiment, &grid),
         method_note(methods),
@@ -85,21 +85,6 @@ pub fn method_note(methods: impl Iterator<Item = u32>) -> Option<String> {
             "{which} used the method of releases before 0.4.0, so they may differ from newer runs: it reported the offered \
              rate as throughput, left timeouts out of percentiles, and added percentages."
         )
-    })
-}
-
-fn idle_replicas(grid: &Grid) -> Option<String> {
-    grid.places().find_map(|(series, place)| {
-        let steps = place.runs.iter().flat_map(|run| limiting_steps(run));
-        let idle: BTreeSet<String> = steps.map(|step| imbalance::without_traffic(&step.steady_usage())).min_by_key(BTreeSet::len)?;
-        (!idle.is_empty()).then(|| {
-            format!(
-                "{} got almost no traffic{}. Load balancing is per connection, so a client with keep-alive needs at least \
-                 as many connections as there are replicas.",
-                listed(&Vec::from_iter(idle)),
-                grid.with(series, place)
-            )
-        })
     })
 }
 

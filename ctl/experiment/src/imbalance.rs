@@ -1,17 +1,14 @@
 //! Whether a service's replicas shared the work of a step evenly. If not, more replicas add less than they could.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::record::{ReplicaUsage, Usage};
 
 /// The ratio of two replicas' CPU usage from which it is reported, unless both use less than this many CPUs.
 const UNEVEN_CPU: f64 = 1.5;
 const MIN_CPUS: f64 = 0.05;
-/// A replica is idle below this fraction of the busiest one's traffic, if that is at least this many bytes per second.
-const IDLE_TRAFFIC: f64 = 0.05;
-const MIN_TRAFFIC: f64 = 1000.0;
 
-fn services(usage: &Usage) -> impl Iterator<Item = Vec<&ReplicaUsage>> {
+pub(crate) fn services(usage: &Usage) -> impl Iterator<Item = Vec<&ReplicaUsage>> {
     let mut services: BTreeMap<&str, Vec<&ReplicaUsage>> = BTreeMap::new();
     for replica in usage.replicas.iter().filter(|replica| !replica.is_load) {
         services.entry(&replica.service).or_default().push(replica);
@@ -29,16 +26,6 @@ pub(crate) fn uneven_cpu(usage: &Usage) -> impl Iterator<Item = String> {
             _ => format!("{} did all the work, and {} next to none", busy.name, idle.name),
         })
     })
-}
-
-/// The names of the replicas that no connection has reached.
-pub(crate) fn without_traffic(usage: &Usage) -> BTreeSet<String> {
-    let idle = services(usage).flat_map(|replicas| {
-        let most = replicas.iter().filter_map(|replica| replica.network_rate).fold(0.0, f64::max);
-        let is_idle = move |rate: f64| most >= MIN_TRAFFIC && rate < IDLE_TRAFFIC * most;
-        replicas.into_iter().filter(move |replica| replica.network_rate.is_some_and(is_idle))
-    });
-    idle.map(|replica| replica.name.clone()).collect()
 }
 
 #[cfg(test)]
@@ -60,7 +47,6 @@ mod tests {
                 service: service.to_owned(),
                 name: format!("{service}.{slot}"),
                 cpus,
-                network_rate: Some(cpus * 1e4),
                 is_load: service == "load",
                 ..ReplicaUsage::default()
             })
@@ -70,6 +56,5 @@ mod tests {
             Vec::from_iter(uneven_cpu(&usage)),
             ["web.1 used 3.2 times as much CPU time as web.2", "worker.2 did all the work, and worker.1 next to none"]
         );
-        assert_eq!(Vec::from_iter(without_traffic(&usage)), ["worker.1"]);
     }
 }

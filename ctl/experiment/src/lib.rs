@@ -6,6 +6,7 @@ mod caveats;
 mod grid;
 pub mod histogram;
 mod html;
+mod idle_replicas;
 mod imbalance;
 mod latency;
 mod levels;
@@ -31,12 +32,13 @@ pub mod time_unit;
 
 pub use self::{
     caveats::method_note,
+    idle_replicas::{IDLE_ADVICE, ReadyTraffic, is_idle},
     latency::Latency,
     limits::missed_combinations,
     measured::{Responses, merged},
     record::{
         Best, Bound, Cell, Event, Experiment, Incident, InjectedFault, Input, Kind, Limit, METHOD, Metric, NodeUsage,
-        Output, ReplicaCounts, ReplicaUsage, Run, SECONDS, Scaling, Second, Stage, Step, Usage, Varied,
+        Output, ReplicaCounts, ReplicaUsage, Run, SECONDS, Scaling, Second, ServiceMetric, Stage, Step, Usage, Varied,
     },
     recovery::Recovery,
     report::{compare, summary},

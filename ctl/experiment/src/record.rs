@@ -313,6 +313,20 @@ pub struct Step {
     /// The replicas that were wanted. Empty in the results of earlier releases.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub wanted: ReplicaCounts,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub service_metrics: Vec<ServiceMetric>,
+}
+
+/// One of a service's `x-metrics`, or the load that it is autoscaled on.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ServiceMetric {
+    pub service: String,
+    /// `queue`, `requests in flight`
+    pub name: String,
+    /// The sum over the replicas in each second, if it was known.
+    pub values: Vec<Option<f64>>,
+    /// The last reason for a missing value.
+    pub error: Option<String>,
 }
 
 /// For each service, a number of replicas in each second. `None`: no controller responded within that second.
@@ -375,6 +389,9 @@ pub struct ReplicaUsage {
     /// Bytes received and sent per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network_rate: Option<f64>,
+    /// See [`ReadyTraffic::share`](crate::ReadyTraffic::share).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic_share: Option<f64>,
     /// The highest fraction that it used of any of its block I/O limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub io_limit_used: Option<f64>,

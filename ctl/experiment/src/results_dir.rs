@@ -89,6 +89,7 @@ impl ResultsDir {
         self.write("steps.csv", |to| tables::steps(to, &self.experiment, &self.figures))?;
         self.write("seconds.csv", |to| tables::seconds(to, &self.experiment, &self.figures))?;
         self.write("counts.csv", |to| tables::counts(to, &self.figures))?;
+        self.write("metrics.csv", |to| tables::service_metrics(to, &self.figures))?;
         self.write("replicas.csv", |to| tables::replicas(to, &self.figures))?;
         self.write("nodes.csv", |to| tables::nodes(to, &self.figures))?;
         self.write("events.json", |to| tables::events(to, &self.figures))?;

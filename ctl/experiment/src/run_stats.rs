@@ -10,7 +10,8 @@ use hdrhistogram::Histogram;
 use jiff::Timestamp;
 
 use crate::{
-    Cell, Event, Experiment, InjectedFault, Kind, Output, ReplicaCounts, Run, Second, Stage, Step, Usage, imbalance,
+    Cell, Event, Experiment, InjectedFault, Kind, Output, ReplicaCounts, Run, Second, ServiceMetric, Stage, Step,
+    Usage, imbalance,
     number::{listed, rate, time},
     record::{METHOD, TIMEOUT},
     statistics::{halves, percentile},
@@ -54,6 +55,7 @@ pub(crate) struct StepStats {
     pub(crate) usage: Usage,
     pub(crate) replicas: ReplicaCounts,
     pub(crate) wanted: ReplicaCounts,
+    pub(crate) service_metrics: Vec<ServiceMetric>,
     pub(crate) late: u64,
     pub(crate) busy: f64,
     pub(crate) requests: Requests,
@@ -113,7 +115,7 @@ impl RunStats {
             metrics: run.metrics.clone(),
             doubts: run.doubts.clone(),
             remarks: run.remarks.clone(),
-            disturbances: run.disturbances.iter().cloned().chain(busy_nodes(run)).collect(),
+            disturbances: run.disturbances.iter().cloned().chain(busy_nodes(run)).chain(missing_metrics(run)).collect(),
             steps: run.steps.iter().map(|step| StepStats::new(step, percentiles)).collect(),
         };
         // Runs of the earlier method have stored such remarks.
@@ -170,6 +172,22 @@ impl RunStats {
         let of = |count: fn(&Requests) -> u64| self.steps.iter().map(|step| count(&step.requests)).sum();
         (of(|requests| requests.sent), of(Requests::failed))
     }
+}
+
+/// Explains the metrics that have no plot, because they never had a value. Their errors may contain passwords.
+fn missing_metrics(run: &Run) -> Vec<String> {
+    let mut remarks = Vec::new();
+    for ServiceMetric { service, name, error, .. } in
+        run.steps.last().into_iter().flat_map(|step| &step.service_metrics)
+    {
+        let all = run.steps.iter().flat_map(|step| &step.service_metrics);
+        let mut values =
+            all.filter(|other| other.service == *service && other.name == *name).flat_map(|other| &other.values);
+        if error.is_some() && values.all(Option::is_none) {
+            remarks.push(format!("{service} had no value for {name}; results.jsonl has the error"));
+        }
+    }
+    remarks
 }
 
 fn busy_nodes(run: &Run) -> Option<String> {
@@ -262,6 +280,7 @@ impl StepStats {
             usage: step.usage.clone(),
             replicas: step.replicas.clone(),
             wanted: step.wanted.clone(),
+            service_metrics: step.service_metrics.clone(),
             late: step.late,
             busy: step.busy,
             requests: Requests::new(sent, errors, &whole, percentiles),

@@ -16,6 +16,7 @@ pub mod file;
 pub mod history;
 pub mod image;
 pub mod incident;
+pub mod metrics;
 pub mod network;
 pub mod node;
 pub mod past_usage;

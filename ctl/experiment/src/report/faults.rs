@@ -13,8 +13,8 @@ use crate::{
 };
 
 pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
-    timeline::write_all(page, experiment, grid, Kind::Faults, "Fault runs", summary);
-    timeline::write_all(page, experiment, grid, Kind::CustomFaults, "Fault runs", actions);
+    timeline::write_all(page, experiment, grid, |run| run.kind == Kind::Faults, "Fault runs", summary);
+    timeline::write_all(page, experiment, grid, |run| run.kind == Kind::CustomFaults, "Fault runs", actions);
 }
 
 /// A custom load reports no single requests, so only the times of its faults are known.

@@ -1,4 +1,4 @@
-//! Report section on the runs whose load changes: each stage's requests, how the replicas followed, and the timeline.
+//! Report section on the runs whose load, replicas or metrics change: their timelines, and a summary of each stage.
 
 use super::{
     page::{Page, Table, number, words},
@@ -13,7 +13,20 @@ use crate::{
 };
 
 pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
-    timeline::write_all(page, experiment, grid, Kind::Stages, "Load over time", summary);
+    timeline::write_all(page, experiment, grid, changes_over_time, "Load over time", summary);
+}
+
+fn changes_over_time(run: &RunStats) -> bool {
+    match run.kind {
+        Kind::Stages => true,
+        // These have their own section.
+        Kind::Faults | Kind::CustomFaults => false,
+        Kind::Capacity | Kind::Rates | Kind::Users | Kind::Own => run.steps.iter().any(|step| {
+            let was_scaled =
+                step.wanted.values().any(|counts| counts.iter().flatten().min() != counts.iter().flatten().max());
+            was_scaled || !step.service_metrics.is_empty()
+        }),
+    }
 }
 
 pub(super) fn summary(page: &mut Page, run: &RunStats) {

@@ -1,4 +1,6 @@
-//! A run's timeline: its requests, latency and replicas in each second, with the cluster's events.
+//! A run's timeline: its requests, latency, metrics and replicas in each second, with the cluster's events.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 
@@ -7,30 +9,29 @@ use super::{
     page::{Page, Table, number, words},
 };
 use crate::{
-    Experiment, Kind,
+    Experiment,
     grid::Grid,
     number::{count, rate, time},
     plot::{Axis, Mark, Name, Plot, Scale},
-    reaction,
     run_stats::{Requests, RunStats, StepStats, percentiles},
 };
 
 /// Fraction of the seconds that may have too few requests for a percentile before a lower percentile is shown instead.
 const MAX_MISSING_FRACTION: f64 = 0.2;
 
-/// A section with the summary and the timeline of each run of this kind, in execution order.
+/// A section with the summary and the timeline of each selected run, in execution order.
 pub(super) fn write_all(
     page: &mut Page,
     experiment: &Experiment,
     grid: &Grid,
-    kind: Kind,
+    is_selected: fn(&RunStats) -> bool,
     heading: &str,
     summary: fn(&mut Page, &RunStats),
 ) {
     let mut runs = Vec::new();
     for (series, place) in grid.places() {
-        let of_kind = place.runs.iter().filter(|run| run.kind == kind);
-        runs.extend(of_kind.map(|run| (format!("Run {}{}", run.number, grid.with(series, place)), *run)));
+        let selected = place.runs.iter().filter(|run| is_selected(run));
+        runs.extend(selected.map(|run| (format!("Run {}{}", run.number, grid.with(series, place)), *run)));
     }
     runs.sort_by_key(|(_, run)| run.number);
     if !runs.is_empty() {
@@ -90,12 +91,11 @@ fn write(page: &mut Page, experiment: &Experiment, run: &RunStats, summary: fn(&
         numbered.map(|(at, (x, event))| Mark::Moment { x: *x, text: text(at), event: (*event).to_owned() }).collect()
     };
     let percentile = percentile(experiment, &seconds);
-    let plots = [
-        users(first, axis.clone(), run.number),
-        Some(requests(&seconds, axis.clone(), moments(true), run.number)),
-        replicas(first, axis.clone(), moments(seconds.is_empty()), run.number),
-        Some(latencies(experiment, percentile, &seconds, axis, moments(false), run.number)),
-    ];
+    let mut plots = Vec::from_iter(users(first, axis.clone(), run.number));
+    plots.push(requests(&seconds, axis.clone(), moments(true), run.number));
+    plots.extend(service_metrics(run, &axis, &moments(seconds.is_empty())));
+    plots.extend(replicas(run, axis.clone(), moments(seconds.is_empty())));
+    plots.push(latencies(experiment, percentile, &seconds, axis, moments(false), run.number));
     let wanted = latency::reported(experiment);
     let caption = [
         (!events.is_empty()).then(|| "The dashed lines mark the numbered events below.".to_owned()),
@@ -103,7 +103,7 @@ fn write(page: &mut Page, experiment: &Experiment, run: &RunStats, summary: fn(&
             .then(|| format!("One second has too few requests to estimate p{wanted}.")),
     ];
     let caption = &caption.into_iter().flatten().collect::<Vec<_>>().join(" ");
-    let plots: Vec<Plot> = plots.into_iter().flatten().filter(|plot| !plot.names.is_empty()).collect();
+    plots.retain(|plot| !plot.names.is_empty());
     if !plots.is_empty() {
         page.figure(&plots, caption);
     }
@@ -119,7 +119,7 @@ fn write(page: &mut Page, experiment: &Experiment, run: &RunStats, summary: fn(&
     }
     let caption = format!("Run {}, second by second", run.number);
     page.folded(&caption, |page| {
-        page.table(&table(experiment, first, percentile, &seconds, caption.clone()));
+        page.table(&table(experiment, run, percentile, &seconds, caption.clone()));
     });
 }
 
@@ -196,42 +196,95 @@ fn latencies(
     }
 }
 
-/// `None` if no service changed its number of replicas.
-fn replicas(step: &StepStats, x: Axis, mut marks: Vec<Mark>, run: u32) -> Option<Plot> {
-    let (mut names, mut most) = (Vec::new(), None);
-    let mut lines = Vec::new();
-    for (style, (service, ready)) in (4..).zip(reaction::scaled(step)) {
-        lines.extend(step.wanted.get(service).map(|wanted| (7, format!("{service} wanted"), wanted)));
-        lines.push((style, format!("{service} ready"), ready));
+/// A line with gaps.
+type Points = Vec<Option<(f64, f64)>>;
+
+/// Appends the values of a step's seconds. Each holds for its whole second.
+fn extend_line(line: &mut Points, run: &RunStats, step: &StepStats, values: impl Iterator<Item = Option<f64>>) {
+    let start = since(run.steps[0].begun, step.begun);
+    if !line.is_empty() {
+        line.push(None);
     }
-    for (style, text, counts) in lines {
-        // A count holds for its whole second.
-        let edges = |(second, count): (usize, &Option<u32>)| {
-            [0.0, 1.0].map(|edge| count.map(|count| (second as f64 + edge, f64::from(count))))
-        };
-        let points: Vec<Option<(f64, f64)>> = counts.iter().enumerate().flat_map(edges).collect();
-        names.extend(points.iter().flatten().next_back().map(|at| Name { style, text, at: *at }));
-        marks.push(Mark::Line { style, points });
-        most = most.max(counts.iter().flatten().max().copied());
+    for (second, value) in values.enumerate() {
+        line.extend([0.0, 1.0].map(|edge| Some((start + second as f64 + edge, value?))));
+    }
+}
+
+/// One plot for each metric, because their units differ.
+fn service_metrics(run: &RunStats, x: &Axis, events: &[Mark]) -> Vec<Plot> {
+    let mut lines: BTreeMap<(&str, &str), Points> = BTreeMap::new();
+    for step in &run.steps {
+        for metric in &step.service_metrics {
+            extend_line(
+                lines.entry((&metric.service, &metric.name)).or_default(),
+                run,
+                step,
+                metric.values.iter().copied(),
+            );
+        }
+    }
+    let mut plots = Vec::new();
+    for ((service, name), points) in lines {
+        let Some(&at) = points.iter().flatten().next_back() else { continue };
+        plots.push(Plot {
+            title: format!("{name} of {service} in each second of run {}; metrics.csv has the values", run.number),
+            x: x.clone(),
+            y: Axis::spanning(name, &Vec::from_iter(points.iter().flatten().map(|point| point.1))),
+            marks: [events, &[Mark::Line { style: 2, points }]].concat(),
+            names: vec![Name { style: 2, text: service.to_owned(), at }],
+            low: true,
+        });
+    }
+    plots
+}
+
+/// The services whose ready or wanted replicas changed, within a step or between two.
+fn scaled_services(run: &RunStats) -> BTreeSet<&String> {
+    let mut services = BTreeSet::from_iter(run.steps.iter().flat_map(|step| step.replicas.keys()));
+    services.retain(|service| {
+        let counts = Vec::from_iter(run.steps.iter().flat_map(|step| step.counts(service).concat()));
+        counts.iter().min() != counts.iter().max()
+    });
+    services
+}
+
+/// `None` if no service changed its number of replicas.
+fn replicas(run: &RunStats, x: Axis, mut marks: Vec<Mark>) -> Option<Plot> {
+    let (mut names, mut most) = (Vec::new(), None);
+    for (style, service) in (4..).zip(scaled_services(run)) {
+        let (mut wanted, mut ready) = (Points::new(), Points::new());
+        for step in &run.steps {
+            for (line, counts) in [(&mut wanted, &step.wanted), (&mut ready, &step.replicas)] {
+                let Some(counts) = counts.get(service) else { continue };
+                extend_line(line, run, step, counts.iter().map(|count| count.map(f64::from)));
+                most = most.max(counts.iter().flatten().max().copied());
+            }
+        }
+        for (style, state, points) in [(7, "wanted", wanted), (style, "ready", ready)] {
+            let Some(&at) = points.iter().flatten().next_back() else { continue };
+            names.push(Name { style, text: format!("{service} {state}"), at });
+            marks.push(Mark::Line { style, points });
+        }
     }
     let mut y = Axis::counting("Replicas", f64::from(most?));
     y.ticks.retain(|(tick, _)| tick.fract() == 0.0);
-    let title = format!("Replicas in each second of run {run}; counts.csv has the values");
+    let title = format!("Replicas in each second of run {}; counts.csv has the values", run.number);
     Some(Plot { title, x, y, marks, names, low: true })
 }
 
 fn table(
     experiment: &Experiment,
-    step: &StepStats,
+    run: &RunStats,
     percentile: usize,
     seconds: &[(f64, &Requests)],
     caption: String,
 ) -> Table {
     let name = format!("p{}", percentiles(experiment)[percentile]);
     let mut columns = vec![number("Second"), number("Sent"), number("Completed"), number("Failed"), number(name)];
-    columns.extend(reaction::scaled(step).map(|(service, _)| number(format!("Replicas of {service}"))));
+    let scaled = scaled_services(run);
+    columns.extend(scaled.iter().map(|service| number(format!("Replicas of {service}"))));
     columns.push(words("Why they failed"));
-    let row = |(at, second): &(f64, &Requests)| {
+    let row = |((at, second), (step, index)): (&(f64, &Requests), (&StepStats, usize))| {
         let latency = second.latency[percentile].map_or_else(|| "–".to_owned(), |micros| time(micros as f64));
         let mut row = vec![
             format!("{at:.0}"),
@@ -240,10 +293,11 @@ fn table(
             count(second.failed()),
             latency,
         ];
-        let replicas = reaction::scaled(step).map(|(_, counts)| counts.get(*at as usize).copied().flatten());
+        let replicas = scaled.iter().map(|service| *step.replicas.get(*service)?.get(index)?);
         row.extend(replicas.map(|count| count.map_or_else(|| "–".to_owned(), |count| count.to_string())));
         row.push(second.reasons());
         row
     };
-    Table { caption, columns, rows: seconds.iter().map(row).collect() }
+    let positions = run.steps.iter().flat_map(|step| (0..step.seconds.len()).map(move |index| (step, index)));
+    Table { caption, columns, rows: seconds.iter().zip(positions).map(row).collect() }
 }

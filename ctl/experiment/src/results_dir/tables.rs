@@ -106,10 +106,27 @@ pub(super) fn counts(to: &mut dyn Write, runs: &[RunStats]) -> io::Result<()> {
     Ok(())
 }
 
+pub(super) fn service_metrics(to: &mut dyn Write, runs: &[RunStats]) -> io::Result<()> {
+    Row::new(to).value("run,step,second,service,metric,value")?.end()?;
+    for run in runs {
+        for (index, step) in run.steps.iter().enumerate() {
+            for metric in &step.service_metrics {
+                for (second, value) in metric.values.iter().enumerate() {
+                    let mut row = Row::new(to);
+                    row.value(run.number)?.value(index + 1)?.value(second + 1)?;
+                    row.text(&metric.service)?.text(&metric.name)?.option(*value)?.end()?;
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
 pub(super) fn replicas(to: &mut dyn Write, runs: &[RunStats]) -> io::Result<()> {
     Row::new(to)
         .value("run,step,service,replica,node,cpus,cpu_limit,throttled,memory,memory_limit")?
         .value("is_load,cpus_without_load,disk_bytes_per_second,network_bytes_per_second,io_limit_used,io_pressure")?
+        .value("traffic_share")?
         .end()?;
     for run in runs {
         for (index, step) in run.steps.iter().enumerate() {
@@ -121,7 +138,7 @@ pub(super) fn replicas(to: &mut dyn Write, runs: &[RunStats]) -> io::Result<()> 
                 let idle = step.usage.baselines.iter().flat_map(|usage| &usage.replicas);
                 row.option(idle.filter(|idle| idle.name == it.name).map(|idle| idle.cpus).reduce(f64::min))?;
                 row.option(it.disk_rate)?.option(it.network_rate)?;
-                row.option(it.io_limit_used)?.option(it.io_pressure)?.end()?;
+                row.option(it.io_limit_used)?.option(it.io_pressure)?.option(it.traffic_share)?.end()?;
             }
         }
     }

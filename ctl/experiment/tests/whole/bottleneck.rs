@@ -1,6 +1,6 @@
 //! Which resources a report lists as saturated, ignores, or says were not measured.
 
-use roster_experiment::{Kind, NodeUsage, Run, Step, Usage, summary};
+use roster_experiment::{Kind, NodeUsage, Run, ServiceMetric, Step, Usage, summary};
 
 use crate::{
     report::page,
@@ -130,4 +130,40 @@ fn keep_alive_is_not_blamed_for_replicas_that_were_not_ready() {
         "{page}"
     );
     assert!(!page.contains("keep-alive") && !page.contains("did all the work"));
+}
+
+#[test]
+fn an_added_replica_without_traffic_is_named_in_every_kind_of_run() {
+    for kind in [Kind::Capacity, Kind::Rates, Kind::Stages, Kind::Faults, Kind::Own, Kind::CustomFaults] {
+        for (share, is_named) in [(0.01, true), (0.8, false)] {
+            let mut run = Run { kind, ..run(&[("web", 0.01), ("web", 0.01)]) };
+            let step = &mut run.steps[0];
+            step.replicas = [("web".to_owned(), vec![Some(1), Some(2)])].into();
+            (step.usage.replicas[1].name, step.usage.replicas[1].traffic_share) = ("web.2".to_owned(), Some(share));
+            assert_eq!(page(&experiment(&[]), &[run]).contains("web.2 got almost no traffic"), is_named, "{kind:?}");
+        }
+    }
+}
+
+#[test]
+fn metrics_and_scaling_are_plotted_in_every_kind_of_run() {
+    for kind in [Kind::Capacity, Kind::Rates, Kind::Stages, Kind::Faults, Kind::Own, Kind::CustomFaults] {
+        let mut run = Run { kind, ..run(&[("web", 0.01)]) };
+        let step = &mut run.steps[0];
+        step.replicas = [("web".to_owned(), vec![Some(0), Some(2)])].into();
+        for (name, value) in [("queue", Some(7.0)), ("empty", Some(0.0)), ("huge", Some(1e15)), ("broken", None)] {
+            let (service, error) = ("redis".to_owned(), Some("it failed".to_owned()));
+            step.service_metrics.push(ServiceMetric {
+                service,
+                name: name.to_owned(),
+                values: vec![None, value],
+                error,
+            });
+        }
+        let page = page(&experiment(&[]), &[run]);
+        for text in ["queue of redis in each second", "Replicas in each second", "no value for broken"] {
+            assert!(page.contains(text), "{kind:?}: {text}");
+        }
+        assert!(!page.contains("no value for queue") && !page.contains("NaN"));
+    }
 }

@@ -271,6 +271,7 @@ impl Driver<'_> {
                 usage: usage.unwrap_or_default(),
                 replicas: counts.ready,
                 wanted: counts.wanted,
+                service_metrics: counts.metrics,
                 ..Step::default()
             });
         }

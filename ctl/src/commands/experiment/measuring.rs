@@ -163,6 +163,9 @@ impl Measuring<'_> {
         for counts in replicas.ready.values_mut().chain(replicas.wanted.values_mut()) {
             counts.resize(length.as_secs().max(1) as usize, None);
         }
+        for metric in &mut replicas.metrics {
+            metric.values.resize(length.as_secs().max(1) as usize, None);
+        }
         if let Ok(usage) = &mut usage {
             // The built-in generators measure their own thread, in `busy`.
             usage.replicas.retain(|replica| !replica.is_load);
@@ -209,6 +212,7 @@ impl Measuring<'_> {
             timeout: self.generators.timeout().as_micros().try_into().ok(),
             replicas: replicas.ready,
             wanted: replicas.wanted,
+            service_metrics: replicas.metrics,
         };
         Ok((step, measured.responses, warning.into_iter().chain(unread).collect()))
     }

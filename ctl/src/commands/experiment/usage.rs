@@ -1,15 +1,22 @@
-//! Samples the stack's resource usage and its number of replicas while a step is running.
+//! Samples the stack's resource usage, its metrics and its number of replicas while a step is running.
 
-use std::{collections::BTreeMap, path::PathBuf, pin::pin, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    pin::pin,
+    time::Duration,
+};
 
+use parking_lot::Mutex;
 use roster_client::{Client, ConnectOptions, Transport, all, lookup};
-use roster_experiment::{NodeUsage, ReplicaCounts, ReplicaUsage, Usage};
+use roster_experiment::{NodeUsage, ReadyTraffic, ReplicaCounts, ReplicaUsage, ServiceMetric, Usage};
 use roster_model::{
+    collect::CollectBTree,
     report::ServiceView,
-    spec::{Resources, StackSpec},
+    spec::{Autoscale, Resources, StackSpec},
     task::{Desired, Task},
 };
-use roster_proto::wire::{self, containers_client::ContainersClient};
+use roster_proto::wire::{self, containers_client::ContainersClient, metric_series::Kind};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -35,6 +42,7 @@ const CPU_PERIOD: u64 = 100_000;
 pub(super) struct Counts {
     pub(super) ready: ReplicaCounts,
     pub(super) wanted: ReplicaCounts,
+    pub(super) metrics: Vec<ServiceMetric>,
 }
 
 pub(super) struct Sampler<'a> {
@@ -43,13 +51,22 @@ pub(super) struct Sampler<'a> {
     stack: &'a StackSpec,
     load_service: String,
     baseline: Option<Usage>,
+    /// The tasks that [`Self::replicas`] last found ready.
+    ready_tasks: Mutex<BTreeSet<String>>,
 }
 
 impl<'a> Sampler<'a> {
     /// Also measures the usage without load, so the stack must be up, and the load not yet started.
     pub(super) async fn new(options: &ConnectOptions, stack: &'a StackSpec, load_service: &str) -> Result<Self, Error> {
         let (containers, client) = roster_client::containers(options).await?;
-        let mut sampler = Self { client, containers, stack, load_service: load_service.to_owned(), baseline: None };
+        let mut sampler = Self {
+            client,
+            containers,
+            stack,
+            load_service: load_service.to_owned(),
+            baseline: None,
+            ready_tasks: Mutex::default(),
+        };
         sampler.baseline = sampler.measure_baseline().await;
         Ok(sampler)
     }
@@ -82,6 +99,7 @@ impl<'a> Sampler<'a> {
             pause = interval(&tasks);
             // The time before the load service starts and after it exits would lower the means.
             if tasks.iter().any(|task| task.service.rsplit('/').next() == Some(self.load_service.as_str())) {
+                add_traffic(&mut spans, &tasks, &self.ready_tasks.lock());
                 tasks.into_iter().for_each(|task| Span::note(&mut spans, task));
             }
         }
@@ -127,26 +145,27 @@ impl<'a> Sampler<'a> {
         wire::StatsResponse { tasks: Vec::new(), failures: vec![failure], nodes: Vec::new() }
     }
 
-    /// Counts the replicas until `end`, except those of the load service.
+    /// Counts the replicas until `end`, except those of the load service, and reads the metrics.
     pub(super) async fn replicas(&self, end: impl Future<Output = ()>) -> Counts {
-        let mut counts = Counts::default();
+        let mut counts = Counts { metrics: declared_metrics(self.stack), ..Counts::default() };
         let start = Instant::now() + START_DELAY;
         let mut end = pin!(end);
         for second in 0..MAX_COUNTED_SECONDS {
             if timeout_at(start + Duration::from_secs(second), end.as_mut()).await.is_ok() {
                 break;
             }
-            let listed = timeout(Duration::from_secs(1), self.list()).await.ok().and_then(Result::ok);
+            let (listed, ()) =
+                tokio::join!(timeout(Duration::from_secs(1), self.list()), self.sample_metrics(&mut counts.metrics));
+            let mut listed = listed.ok().and_then(Result::ok);
+            if let Some((tasks, _)) = &mut listed {
+                tasks.retain(|task| task.desired == Desired::Run && task.is_up() && !task.is_unknown());
+                *self.ready_tasks.lock() =
+                    tasks.iter().filter(|task| !task.paused).map(|task| task.id.to_string()).collect_set();
+            }
             for service in self.stack.services.keys().filter(|service| service.as_str() != self.load_service) {
                 let (mut ready, mut wanted) = (None, None);
                 if let Some((tasks, views)) = &listed {
-                    let serves = |task: &&Task| {
-                        task.service.name == *service
-                            && task.desired == Desired::Run
-                            && task.is_up()
-                            && !task.is_unknown()
-                    };
-                    ready = Some(tasks.iter().filter(serves).count() as u32);
+                    ready = Some(tasks.iter().filter(|task| task.service.name == *service).count() as u32);
                     wanted = views
                         .iter()
                         .find(|view| view.id.name == *service)
@@ -159,6 +178,33 @@ impl<'a> Sampler<'a> {
         counts
     }
 
+    /// Appends one value to each metric.
+    async fn sample_metrics(&self, metrics: &mut [ServiceMetric]) {
+        if metrics.is_empty() {
+            return;
+        }
+        let filter = Some(lookup::by_stack(Some(self.stack.name.to_string())));
+        let request = roster_client::usage::metrics(
+            self.containers.clone(),
+            wire::MetricsRequest { filter, since: None, until: None },
+        );
+        let (services, failure) = match timeout(Duration::from_secs(1), request).await {
+            Ok(Ok(services)) => (services, None),
+            Ok(Err(status)) => (Vec::new(), Some(status.message().to_owned())),
+            Err(_) => (Vec::new(), Some("no leader responded in time".to_owned())),
+        };
+        for metric in metrics {
+            let id = format!("{}/{}", self.stack.name, metric.service);
+            let mut all =
+                services.iter().filter(|service| service.service == id).flat_map(roster_views::metrics::measured);
+            let series = all.find(|series| series.name == metric.name);
+            metric.values.push(series.and_then(|series| series.value));
+            // A load has no value until its replicas have run for their `monitor` time, which is no error.
+            let error = series.filter(|series| series.kind() == Kind::Custom).and_then(|series| series.error.clone());
+            metric.error = error.or(failure.clone()).or(metric.error.take());
+        }
+    }
+
     async fn list(&self) -> Result<(Vec<Task>, Vec<ServiceView>), Error> {
         let filter = Some(lookup::by_stack(Some(self.stack.name.to_string())));
         let tasks = roster_client::tasks(&self.client, wire::ListTasksRequest { filter: filter.clone(), all: false });
@@ -166,6 +212,45 @@ impl<'a> Sampler<'a> {
         let (tasks, services) = tokio::try_join!(tasks, services)?;
         Ok((all(tasks.tasks)?, all(services.services)?))
     }
+}
+
+/// The stack's `x-metrics`, and the other loads that its services are autoscaled on.
+fn declared_metrics(stack: &StackSpec) -> Vec<ServiceMetric> {
+    let mut metrics = Vec::new();
+    for (service, spec) in &stack.services {
+        let load = spec.autoscale.iter().filter(|autoscale| autoscale.metric.is_none()).map(Autoscale::load_name);
+        for name in spec.metrics.keys().cloned().chain(load) {
+            metrics.push(ServiceMetric { service: service.to_string(), name, values: Vec::new(), error: None });
+        }
+    }
+    metrics
+}
+
+/// Compares the ready replicas of each service since their last samples, which `spans` must still end with.
+fn add_traffic(spans: &mut BTreeMap<String, Span>, samples: &[wire::TaskUsage], ready: &BTreeSet<String>) {
+    let mut services: BTreeMap<&str, Vec<(&str, f64, f64)>> = BTreeMap::new();
+    for sample in samples {
+        if let (Some(wire::TaskName { task, .. }), Some(usage)) = (&sample.task, &sample.usage)
+            && ready.contains(task)
+            && let Some(Span { last, .. }) = spans.get(task)
+            && let (Some(before), Some(now)) = (network_bytes(last), network_bytes(usage))
+        {
+            let seconds = usage.at.saturating_sub(last.at) as f64 / 1e6;
+            services.entry(&sample.service).or_default().push((task, seconds, now.saturating_sub(before) as f64));
+        }
+    }
+    for replicas in services.values() {
+        let total = replicas.iter().map(|(_, _, bytes)| bytes).sum();
+        for &(task, seconds, bytes) in replicas {
+            if let Some(span) = spans.get_mut(task) {
+                span.traffic.add(seconds, bytes, total, replicas.len());
+            }
+        }
+    }
+}
+
+fn network_bytes(usage: &wire::Usage) -> Option<u64> {
+    usage.network.map(|bytes| bytes.r#in.saturating_add(bytes.out))
 }
 
 /// A node's sample, as that of a container that belongs to no service and uses nothing.
@@ -196,6 +281,7 @@ struct Span {
     last: wire::Usage,
     memory: Option<u64>,
     host_memory: u64,
+    traffic: ReadyTraffic,
 }
 
 impl Span {
@@ -205,7 +291,16 @@ impl Span {
             return;
         }
         let service = service.rsplit('/').next().unwrap_or_default().to_owned();
-        let new = || Self { service, name: task.name, node, first: usage, last: usage, memory: None, host_memory: 0 };
+        let new = || Self {
+            service,
+            name: task.name,
+            node,
+            first: usage,
+            last: usage,
+            memory: None,
+            host_memory: 0,
+            traffic: ReadyTraffic::default(),
+        };
         let span = spans.entry(task.task).or_insert_with(new);
         span.last = usage;
         span.memory = span.memory.max(usage.memory);
@@ -270,7 +365,8 @@ fn summarize(spans: &BTreeMap<String, Span>, stack: &StackSpec, load_service: &s
             memory_limit: spec.task.resources.limits.memory,
             is_load: span.service == load_service,
             disk_rate: span.per_second(|usage| usage.block.map(|bytes| bytes.r#in.saturating_add(bytes.out))),
-            network_rate: span.per_second(|usage| usage.network.map(|bytes| bytes.r#in.saturating_add(bytes.out))),
+            network_rate: span.per_second(network_bytes),
+            traffic_share: span.traffic.share().map(rounded),
             io_limit_used: span.io_limit_used(&spec.task.resources),
             io_pressure: span.time_share(|usage| usage.io_stalled),
         })

@@ -42,3 +42,24 @@ fn the_number_of_sampled_containers_is_bounded() {
     Span::note(&mut spans, sample(0, 1));
     assert_eq!((spans.len(), spans["0"].last.at), (MAX_CONTAINERS, 1_000_000));
 }
+
+#[test]
+fn traffic_is_compared_only_while_a_replica_is_ready() {
+    let mut spans = BTreeMap::new();
+    // The second from which each is ready, and its bytes per second from then on.
+    let replicas = [(0, 3000), (80, 3000), (80, 0), (97, 0)];
+    for second in 0..100_u64 {
+        let (mut samples, mut ready) = (Vec::new(), BTreeSet::new());
+        for (task, (from, rate)) in replicas.into_iter().enumerate() {
+            let mut sample = sample(task, second);
+            sample.usage.as_mut().unwrap().network =
+                Some(wire::usage::Traffic { r#in: 0, out: rate * second.saturating_sub(from) });
+            samples.push(sample);
+            ready.extend((second > from).then(|| task.to_string()));
+        }
+        add_traffic(&mut spans, &samples, &ready);
+        samples.into_iter().for_each(|sample| Span::note(&mut spans, sample));
+    }
+    let shares = Vec::from_iter(spans.values().map(|span| span.traffic.share().map(f64::floor)));
+    assert_eq!(shares, [Some(1.0), Some(1.0), Some(0.0), None]);
+}
