@@ -3,6 +3,7 @@
 mod file;
 mod node;
 mod privileges;
+mod scaling;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -81,6 +82,7 @@ where
     let asked_about = known.tasks.iter().map(|task| &task.service);
     let services = asked_about.chain(known.services.iter().map(|view| &view.id)).cloned().collect_set();
     known.revision = revision(client, services).await?;
+    scaling::add(&mut known, &filter, options).await;
     match format.document(&WhyView::from(&known)) {
         Some(document) => write_out(&document)?,
         None => {

@@ -15,12 +15,13 @@ use roster_model::{
     task::Task,
     time::Timestamp,
 };
-use roster_views::{time::ago, why::Known};
+use roster_proto::wire::{MetricSeries, metric_series::Kind};
+use roster_views::{metrics::measured, time::ago, why::Known};
 
 use self::place::places;
 use super::{
     history::summary,
-    list,
+    list, notice,
     style::{BAD, BUSY, FAINT, GOOD, STRONG},
     table::clean,
 };
@@ -62,6 +63,12 @@ pub fn why(known: &Known, now: Timestamp) -> String {
         for (key, text) in scaling(view, now) {
             let _ = writeln!(out, "  {key}: {}", clean(&text));
         }
+        for series in known.metrics.iter().filter(|metrics| metrics.service == view.id.to_string()).flat_map(measured) {
+            let _ = writeln!(out, "  {}", clean(&metric(series)));
+        }
+    }
+    for warning in &known.scaling_warnings {
+        let _ = writeln!(out, "{}", notice::warning(warning));
     }
     for alike in alike(&known.tasks) {
         replicas(&mut out, &alike, &known.choices, now);
@@ -126,6 +133,18 @@ pub(super) fn scaling(view: &ServiceView, now: Timestamp) -> Vec<(&'static str, 
     let scaled = view.scaled.as_ref().map(|it| format!("to {} {} ago: {}", it.replicas, ago(now, it.at), it.why));
     let found = [("Scaled", scaled), ("Load unknown", view.unmeasured.clone())];
     found.into_iter().filter_map(|(key, text)| Some((key, text?))).collect()
+}
+
+/// `Metric queue: 412`, `Load (requests in flight): 12`
+fn metric(series: &MetricSeries) -> String {
+    let value = match series.value {
+        Some(value) => format!("{value:.3}").trim_end_matches('0').trim_end_matches('.').to_owned(),
+        None => format!("no value: {}", series.error()),
+    };
+    match series.kind() {
+        Kind::Custom => format!("Metric {}: {value}", series.name),
+        _ => format!("Load ({}): {value}", series.name),
+    }
 }
 
 /// Groups replicas with the same state and cause. Groups that are not up come first.

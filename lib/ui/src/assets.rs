@@ -24,6 +24,7 @@ const FILES: &[(&str, &str)] = files! {
     "index.html"
     "logs.js"
     "main.js"
+    "metrics.js"
     "problems.js"
     "range.js"
     "shell.js"

@@ -69,6 +69,7 @@ impl Server {
             .route("/incidents", get(reads::incidents))
             .route("/stats", get(usage::current))
             .route("/usage", get(usage::past))
+            .route("/metrics", get(usage::metrics))
             .route("/nodes", get(reads::nodes))
             .route("/cluster", get(reads::cluster))
             .route("/volumes", get(reads::volumes))

@@ -7,7 +7,7 @@ use axum::{
     extract::{Query, State},
 };
 use roster_proto::wire::{self, UsagePoint};
-use roster_views::past_usage::cpu_percent;
+use roster_views::{metrics::MetricView, past_usage::cpu_percent};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -75,6 +75,28 @@ pub(crate) async fn past(
     let response = roster_client::usage::history(app.containers(), request).await?;
     let step = response.series.iter().map(|series| series.step).max().unwrap_or(0).max(1);
     Ok(Json(json!({"step": step / 1_000, "points": total(&response.series, step), "gaps": response.gaps})))
+}
+
+/// A service's custom metrics and autoscaling over time. Times are in milliseconds.
+pub(crate) async fn metrics(
+    State(app): Shared,
+    Query(filter): Query<Filter>,
+    Query(range): Query<Range>,
+) -> Result<Json<Value>> {
+    let request =
+        wire::MetricsRequest { filter: filter.into(), since: range.since().or(Some(0)), until: range.until() };
+    let (mut all, mut warnings) = (Vec::new(), Vec::new());
+    for service in roster_client::usage::metrics(app.containers(), request).await? {
+        for series in &service.series {
+            let mut view = json!(MetricView::new(&service.service, series));
+            view["step"] = json!(series.step / 1_000);
+            view["points"] =
+                series.points.iter().map(|(at, value)| json!({"at": at / 1_000, "value": value})).collect();
+            all.push(view);
+        }
+        warnings.extend(service.warnings);
+    }
+    Ok(Json(json!({"series": all, "warnings": warnings})))
 }
 
 /// Adds up the replicas. One that has several points in a step, because it moved to another node, counts once.

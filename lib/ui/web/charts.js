@@ -109,9 +109,13 @@ function chart(title, { lines, start, end, marks, isLive }, key, format, least) 
     </figure>`;
 }
 
-/** Splits points where samples are missing. A single point is widened to its step. @param {Point[]} points @param {number} step */
-function split(points, step) {
-  /** @type {Point[][]} */
+/**
+ * Splits points where samples are missing. A single point is widened to its step.
+ * @template {{at: number}} T
+ * @param {T[]} points @param {number} step
+ */
+export function split(points, step) {
+  /** @type {T[][]} */
   const lines = [];
   points.forEach((point, index) => (index && point.at - points[index - 1].at <= 2.5 * step ? lines[lines.length - 1].push(point) : lines.push([point])));
   return lines.map((line) => (line.length > 1 ? line : [line[0], { ...line[0], at: line[0].at + step }]));

@@ -13,6 +13,7 @@ interface Service {
   waits: string | null; data_warnings?: string[]; updated_at: string;
   rollout: "done" | "updating" | "paused" | "canary" | "rolled_back" | "undone" | "failed";
   autoscale?: { min: number; max: number };
+  metrics?: string[];
   runs?: { next: string | null; last: { state: string; began: string; ended: string | null } | null };
 }
 
@@ -77,6 +78,9 @@ interface Sample {
 /** Rates, except for memory. `at` is in milliseconds since the epoch. */
 interface Point { at: number; cpu: number; memory: number; network: number; disk: number }
 interface PastUsage { step: number; points: Point[]; gaps: string[] }
+interface MetricSeries {
+  kind: string; name: string; value: number | null; error: string | null; step: number; points: { at: number; value: number }[];
+}
 interface LogLine { at: string; replica: string; text: string }
 
 interface Volume {

@@ -44,6 +44,9 @@ pub struct ServiceInfo {
     /// Only for an autoscaled service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub autoscale: Option<AutoscaleInfo>,
+    /// The names of its `x-metrics`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub metrics: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spec: Option<serde_json::Value>,
 }
@@ -96,6 +99,7 @@ impl ServiceInfo {
                 why: view.scaled.as_ref().map(|scaled| scaled.why.clone()),
                 unmeasured: view.unmeasured.clone(),
             }),
+            metrics: view.spec.metrics.keys().cloned().collect(),
             spec: with_spec.then(|| spec_document(&view.spec)),
         }
     }

@@ -17,6 +17,7 @@ use serde::Serialize;
 use crate::{
     event::EventView,
     history::RevisionInfo,
+    metrics::{MetricView, measured},
     node::{Load, NodeView},
     service::ServiceInfo,
     task::{TaskView, Why},
@@ -49,6 +50,9 @@ pub struct Known {
     pub revision: Option<Revision>,
     /// The most recent events, oldest first.
     pub events: Vec<Event>,
+    pub metrics: Vec<wire::ServiceMetrics>,
+    /// About autoscaling, and replicas without traffic.
+    pub scaling_warnings: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -59,6 +63,10 @@ pub struct WhyView {
     pub earlier: Vec<TaskView>,
     pub revision: Option<RevisionInfo>,
     pub events: Vec<EventView>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub metrics: Vec<MetricView>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub scaling_warnings: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -77,12 +85,18 @@ impl PlacedTask {
 
 impl From<&Known> for WhyView {
     fn from(known: &Known) -> Self {
+        let mut metrics = Vec::new();
+        for service in &known.metrics {
+            metrics.extend(measured(service).map(|series| MetricView::new(&service.service, series)));
+        }
         Self {
             services: known.services.iter().map(|view| ServiceInfo::new(view, false)).collect(),
             tasks: known.tasks.iter().map(|task| PlacedTask::new(task, &known.choices)).collect(),
             earlier: known.earlier.iter().map(TaskView::from).collect(),
             revision: known.revision.as_ref().map(RevisionInfo::from),
             events: known.events.iter().map(EventView::from).collect(),
+            metrics,
+            scaling_warnings: known.scaling_warnings.clone(),
         }
     }
 }

@@ -7,6 +7,7 @@ import { age, badge, facts, heading, loaded, meter, note, section, stackLink, ta
 import { eventBrowser } from "../events.js";
 import { imageName, serviceState, why } from "../format.js";
 import { log, logCommand } from "../logs.js";
+import { metrics } from "../metrics.js";
 import { causeBox, serviceCause } from "../problems.js";
 import { currentTasks, resource, serviceOf, state } from "../store.js";
 import { revisions } from "./revisions.js";
@@ -65,7 +66,10 @@ export function service(id, tab, attempt) {
       case "spec":
         return loaded(resource("spec", query), (text) => html`<pre class="spec">${text}</pre>`);
     }
-    const charts = section(service?.container ? "Usage" : "Usage of all replicas", usage(query, tasks.some((task) => task.state === "Running")));
+    const charts = [
+      section(service?.container ? "Usage" : "Usage of all replicas", usage(query, tasks.some((task) => task.state === "Running"))),
+      service?.autoscale || service?.metrics ? section(service.autoscale ? "Autoscaling" : "Metrics", metrics(query)) : nothing,
+    ];
     if (!service) return charts;
     if (service.job || service.container) {
       return [section("Last runs", attemptTable("runs", [...state.tasks.values()].filter((task) => serviceOf(task) === id))), charts];
