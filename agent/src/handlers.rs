@@ -11,6 +11,7 @@ mod kept;
 mod listeners;
 mod logs;
 mod processes;
+mod project_files;
 mod push;
 mod reservations;
 mod save;

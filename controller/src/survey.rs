@@ -213,6 +213,8 @@ pub(crate) fn presences(answers: Vec<Answer>) -> BTreeMap<PathBuf, Presence> {
             | Answer::Conflicts(_)
             | Answer::Content(_)
             | Answer::Data(_)
+            | Answer::Identities(_)
+            | Answer::ProjectFiles(_)
             | Answer::MountedWritable(_)
             | Answer::ParentsOfCreated(_)
             | Answer::Port(_)

@@ -58,7 +58,7 @@ pub use self::serve::{PortForward, Ui};
 pub use self::settings::Settings;
 pub use self::setup::{AddNodes, CheckCluster, Remote, Skip, Up, Upgrade};
 pub use self::show::{Inspect, Kind, Listing, Logs, Output, Ps, Services, Shape};
-pub use self::spec::{ComposeOptions, Config, Document, Files, SpecFile};
+pub use self::spec::{ComposeOptions, Config, Document, Fetch, Files, SpecFile};
 pub use self::timeline::{Events, Incidents};
 pub use self::values::{Moment, Revisions, Since, Tail};
 use self::values::{duration, replicas};
@@ -189,6 +189,10 @@ Examples:
   rctl plan spec.yaml; test $? -ne 1 && echo the file is valid
   rctl plan -o json spec.yaml")]
     Plan(Plan),
+
+    /// Bring the files that containers wrote into the checkout
+    #[command(after_help = spec::FETCH)]
+    Fetch(Fetch),
 
     /// Show how the replicas of a Compose file would be placed on simulated nodes
     #[command(after_help = placement::SIMULATE)]

@@ -7,6 +7,7 @@ mod config;
 mod containers;
 mod context;
 mod converge;
+mod create;
 mod distribution;
 mod docker_api;
 mod downloads;
@@ -77,6 +78,7 @@ pub async fn run(mut cli: Cli) -> Result<Outcome, Error> {
         Command::Config(Config { kept: Some(args), .. }) => secret::run(FileKind::Config, args, &options).await,
         Command::Config(args) => config::run(&args),
         Command::Secret(args) => secret::run(FileKind::Secret, args, &options).await,
+        Command::Fetch(args) => project_files::fetch::run(args, &options).await,
         Command::History(args) => history::list(args, &mut connect().await?).await,
         Command::Rollback(args) => rollback::run(args, &mut connect().await?, &options).await,
         Command::Rollout(args) => rollout::run(args, &mut connect().await?, &options).await,
@@ -100,7 +102,7 @@ pub async fn run(mut cli: Cli) -> Result<Outcome, Error> {
         Command::Attach(args) => live::attach(args, roster_client::live(&options).await?).await,
         Command::Cp(args) => live::copy(args, roster_client::live(&options).await?).await,
         Command::Run(args) => live::run(*args, &options).await,
-        Command::Create(args) => plain::create_only(*args, &options).await,
+        Command::Create(args) => create::create_only(*args, &options).await,
         Command::Start(args) => start_stop::start(args, &options).await,
         Command::Stop(args) => start_stop::stop(args, &options).await,
         Command::Wait(args) => plain::wait(args, &mut connect().await?).await,

@@ -98,6 +98,15 @@ impl From<tonic::Status> for Error {
     }
 }
 
+impl From<roster_project_files::Error> for Error {
+    fn from(error: roster_project_files::Error) -> Self {
+        match error {
+            roster_project_files::Error::Node(status) => status.into(),
+            error => Error::Refused(error.to_string()),
+        }
+    }
+}
+
 impl From<roster_client::Error> for Error {
     fn from(error: roster_client::Error) -> Self {
         use roster_client::Error as Client;

@@ -6,7 +6,7 @@
 use std::{
     env,
     ffi::{OsStr, OsString},
-    io,
+    io::{self, Seek, Write},
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::{Command, ExitStatus, Stdio},
@@ -50,10 +50,14 @@ pub(crate) enum GitError {
 
 /// Returns Git's standard output.
 pub(crate) fn run(directory: &Path, arguments: &[impl AsRef<OsStr>]) -> Result<Vec<u8>, GitError> {
+    run_with_input(directory, arguments, Stdio::null())
+}
+
+fn run_with_input(directory: &Path, arguments: &[impl AsRef<OsStr>], input: Stdio) -> Result<Vec<u8>, GitError> {
     let mut git = Command::new("git");
     // A file system monitor would start a daemon for the user's repository.
     git.args(["-c", "core.fsmonitor=false", "-c", "advice.detachedHead=false", "-c", "init.defaultBranch=main"]);
-    git.args(arguments).current_dir(directory).stdin(Stdio::null());
+    git.args(arguments).current_dir(directory).stdin(input);
     git.env("GIT_ALLOW_PROTOCOL", PROTOCOLS).env("GIT_DISCOVERY_ACROSS_FILESYSTEM", "1");
     for name in REPOSITORY_VARIABLES {
         git.env_remove(name);
@@ -80,6 +84,7 @@ pub(crate) fn run(directory: &Path, arguments: &[impl AsRef<OsStr>]) -> Result<V
 
 /// One of the user's work trees, for commands that only read it.
 pub(crate) struct WorkTree {
+    pub(crate) top: PathBuf,
     /// The options that name the repository, if the work tree has no `.git`.
     options: Vec<OsString>,
 }
@@ -96,14 +101,14 @@ impl WorkTree {
                 break;
             }
             if is_top_level(directory) {
-                return Some(Self { options: Vec::new() });
+                return Some(Self { top: directory.to_owned(), options: Vec::new() });
             }
             // A deploy hook checks a bare repository out like this, and its ignore rules still apply.
             if let Some((repository, top)) = &detached
                 && top == directory
             {
                 let options = vec!["--git-dir".into(), repository.into(), "--work-tree".into(), top.into()];
-                return Some(Self { options });
+                return Some(Self { top: top.clone(), options });
             }
         }
         None
@@ -111,10 +116,29 @@ impl WorkTree {
 
     /// Like [`run`], for a directory of this work tree.
     pub(crate) fn query(&self, directory: &Path, arguments: &[&str]) -> Result<Vec<u8>, GitError> {
+        self.query_with_input(directory, arguments, None)
+    }
+
+    pub(crate) fn query_with_input(
+        &self,
+        directory: &Path,
+        arguments: &[&str],
+        input: Option<&[u8]>,
+    ) -> Result<Vec<u8>, GitError> {
+        let input = input.map_or_else(|| Ok(Stdio::null()), input_file);
+        let input = input.map_err(|source| GitError::Start { directory: directory.to_owned(), source })?;
         let mut all = self.options.clone();
         all.extend(arguments.iter().map(OsString::from));
-        run(directory, &all)
+        run_with_input(directory, &all, input)
     }
+}
+
+/// Unlike a pipe, a file cannot fill up while Git waits for its output to be read.
+fn input_file(content: &[u8]) -> io::Result<Stdio> {
+    let mut file = tempfile::tempfile()?;
+    file.write_all(content)?;
+    file.rewind()?;
+    Ok(file.into())
 }
 
 /// Whether the directory has a `.git`, other than an empty directory such as a mount point.

@@ -178,6 +178,7 @@ const METHODS: &[Method] = &[
     row("Volumes/Missing", Kind::Agents, Operators, "see which paths nodes have"),
     row("Volumes/Locate", Kind::Agents, Operators, "see which paths nodes have"),
     row("Volumes/CheckFiles", Kind::Agents, Operators, "compare the files in volumes"),
+    row("Volumes/ProjectFiles", Kind::Agents, Operators, "read project files"),
     row("grpc.health.v1.Health/*", Kind::Own, Anyone, "check the controller's health"),
     row("grpc.reflection.v1.ServerReflection/*", Kind::Own, Viewers, "list the API's methods"),
 ];

@@ -375,6 +375,16 @@ impl LinuxRuntime {
         self.containers.volumes().conflicts(volume, files)
     }
 
+    /// Responds to a request about a stored directory. Blocks on disk I/O.
+    pub fn serve_project_files(
+        &self,
+        volume: &VolumeName,
+        request: roster_proto::wire::ProjectFilesRequest,
+        send: roster_project_files::serve::Sender<'_>,
+    ) -> std::io::Result<()> {
+        self.containers.volumes().serve_project_files(volume, request, send)
+    }
+
     /// Writes a volume's files as a tar archive.
     pub async fn export_volume(
         &self,

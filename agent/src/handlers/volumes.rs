@@ -11,6 +11,7 @@ use std::{
 use futures::StreamExt;
 use roster_agent_containers::linux::{ImportMode, LinuxRuntime, Source};
 use roster_agent_image::Archive;
+use roster_project_files::identity;
 use roster_proto::wire::{self, import_order::Mode, volume_answer::Answer, volume_request::Request};
 use roster_util::{chunks, task::blocking};
 use tokio::{runtime::Handle, sync::Semaphore};
@@ -18,6 +19,7 @@ use tokio::{runtime::Handle, sync::Semaphore};
 use super::{
     HostHandlers,
     files::PART,
+    project_files,
     volume_messages::{Answers, output, volume_name, volume_names, wanted_volume},
     volume_moves, volume_snapshots,
 };
@@ -81,6 +83,7 @@ async fn dispatch(host: &HostHandlers, request: Request, archive: Archive, answe
             import(runtime, wire::ImportOrder { volume: Some(place), ..Default::default() }, archive, answers).await
         }
         Request::ImportOrder(order) => import(runtime, order, archive, answers).await,
+        Request::ProjectFiles(request) => project_files::respond(host, request, answers).await,
         Request::CheckFiles(wire::CheckFilesRequest { volume, files }) => {
             let (volume, runtime) = (volume_name(volume)?, Arc::clone(runtime));
             let files =
@@ -147,13 +150,17 @@ async fn import(
     Ok(())
 }
 
-fn inspect(runtime: &LinuxRuntime, paths: Vec<String>) -> [Answer; 5] {
+fn inspect(runtime: &LinuxRuntime, paths: Vec<String>) -> [Answer; 6] {
     let found: Vec<_> = paths.into_iter().map(|path| (runtime.inspect_source(Path::new(&path)), path)).collect();
     let those = |wanted: fn(Option<Source>) -> bool| wire::PathList {
         paths: found.iter().filter(|(source, _)| wanted(*source)).map(|(_, path)| path.clone()).collect(),
     };
+    let identities = found.iter().filter_map(|(source, path)| {
+        Some((path.clone(), identity::read(Path::new(path), source.as_ref()?.is_on_file_server)?))
+    });
     [
         Answer::Missing(those(|source| source.is_none())),
+        Answer::Identities(wire::FileIdentities { paths: identities.collect() }),
         Answer::Empty(those(|source| source.is_some_and(|source| source.is_empty))),
         Answer::Created(those(|source| source.is_some_and(|source| source.is_created))),
         Answer::ParentsOfCreated(those(|source| source.is_some_and(|source| source.is_parent_of_created))),

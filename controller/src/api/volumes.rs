@@ -58,6 +58,7 @@ pub(super) fn ignore_passwords(state: &ClusterState, stack: &mut StackSpec) {
 #[tonic::async_trait]
 impl Volumes for Api {
     type ExportStream = ReplyStream<wire::ExportVolumeResponse>;
+    type ProjectFilesStream = ReplyStream<wire::ProjectFilesResponse>;
 
     async fn list(&self, request: Request<wire::ListVolumesRequest>) -> Reply<wire::ListVolumesResponse> {
         let is_viewer = is_viewer(request.extensions());
@@ -214,6 +215,12 @@ impl Volumes for Api {
 
     async fn check_files(&self, request: Request<wire::CheckFilesRequest>) -> Reply<wire::FileConflicts> {
         project_files::check(&self.broker, &self.cluster.read(), request.into_inner()).await.map(Response::new)
+    }
+
+    async fn project_files(&self, request: Request<wire::ProjectFilesRequest>) -> Reply<Self::ProjectFilesStream> {
+        let (request, broker) = (request.into_inner(), Arc::clone(&self.broker));
+        let nodes = project_files::candidates(&self.cluster.read(), &request)?;
+        Ok(self.stream(async move |replies| project_files::forward(&broker, nodes, request, replies).await))
     }
 
     async fn missing(&self, request: Request<wire::MissingPathsRequest>) -> Reply<wire::MissingPathsResponse> {

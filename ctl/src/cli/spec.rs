@@ -55,9 +55,50 @@ pub struct SpecFile {
     #[arg(long, alias = "remove-orphans")]
     pub prune: bool,
 
-    /// Copy writable project files without asking, outside a Git work tree. Also send files that the nodes have
+    /// Send writable project files without asking, if Git ignores or does not know them. Also send files that the nodes have
     #[arg(long)]
     pub send_files: bool,
+}
+
+pub(super) const FETCH: &str = "\
+Fetches new and changed files, such as migrations, lock files and notebooks, from the directories that Roster stores \
+for the project's writable mounts. No container needs to run. Files that Git ignores are skipped unless you name their \
+path. Nothing is deleted. If a file has also changed in the checkout, nothing is fetched.
+
+Examples:
+  rctl fetch
+  rctl fetch web
+  rctl fetch ./results
+  rctl fetch --overwrite Gemfile.lock";
+
+#[derive(Debug, Args)]
+pub struct Fetch {
+    /// Only the mounts of this service, and only these paths of the checkout
+    #[arg(value_name = "SERVICE|PATH", value_hint = clap::ValueHint::AnyPath)]
+    pub targets: Vec<String>,
+
+    /// The Compose file; can be repeated
+    #[arg(short = 'f', long = "file", value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
+    pub files: Vec<PathBuf>,
+
+    #[command(flatten)]
+    pub reading: ComposeOptions,
+
+    /// At a conflict, replace the checkout's file with the container's
+    #[arg(long)]
+    pub overwrite: bool,
+
+    /// At a conflict, keep the checkout's file, and let the next apply replace the container's
+    #[arg(long, conflicts_with = "overwrite")]
+    pub keep_local: bool,
+
+    /// Only list the files
+    #[arg(long)]
+    pub dry_run: bool,
+
+    /// The node to fetch from, if a global service has a directory on each
+    #[arg(long)]
+    pub node: Option<String>,
 }
 
 #[derive(Debug, Args)]

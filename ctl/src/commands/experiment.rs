@@ -219,7 +219,7 @@ async fn measure(args: &RunExperiment, connect_options: &ConnectOptions) -> Resu
             None => None,
         };
         plan.cells.add_load(generator.as_deref())?;
-        plan.cells.sent.upload(&mut client, connect_options).await?;
+        plan.cells.sent.upload(connect_options).await?;
         inputs::warn_of_placement(&plan.cells, &mut client).await?;
         let driver = Driver {
             client,

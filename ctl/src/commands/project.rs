@@ -6,12 +6,13 @@
 use std::{
     collections::BTreeMap,
     io::{self, IsTerminal},
+    path::PathBuf,
 };
 
 use Access::{Change, Read};
 use roster_client::{ConnectOptions, lookup, owners};
 use roster_compose::{
-    Options,
+    Loaded, Options,
     outline::{Outline, outline},
 };
 use roster_model::id::ServiceId;
@@ -46,6 +47,17 @@ pub(super) fn current() -> Result<Option<Outline>, Error> {
 /// For commands that also work without a project, so that a mistake in its file does not stop them.
 pub(super) fn current_if_readable() -> Option<Outline> {
     current().ok().flatten()
+}
+
+/// As in Compose, naming a service activates its profiles.
+pub(super) fn load(files: &[PathBuf], mut options: Options, services: &[String]) -> Result<Loaded, Error> {
+    if !services.is_empty()
+        && let Some(mut project) = outline(files, &options)?
+    {
+        let named = services.iter().filter_map(|name| project.services.remove(name));
+        options.profiles.extend(named.flat_map(|service| service.inactive_profiles));
+    }
+    Ok(roster_compose::load(files, &options)?)
 }
 
 pub(super) fn compose_options() -> Options {
@@ -146,7 +158,7 @@ async fn qualify(mut names: Vec<&mut String>, options: &ConnectOptions) -> Resul
 }
 
 /// `web` for `web.2`.
-fn service_name(target: &str) -> &str {
+pub(super) fn service_name(target: &str) -> &str {
     target.split_once('.').map_or(target, |(service, _)| service)
 }
 

@@ -1,62 +1,82 @@
 //! Gets the project's files to the containers that mount them: see [`decision`] for the rules.
 
+mod cache;
 mod cluster;
-mod copies;
+mod consent;
 mod decision;
+pub(super) mod fetch;
 mod git;
+mod mounts;
+mod node_files;
+pub(super) mod notes;
 mod one_shots;
+pub(super) mod plain_mounts;
+mod report;
+mod seed;
+mod update;
 
-use std::{io, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::{Path, PathBuf},
+};
 
-use roster_client::{Client, ConnectOptions};
-use roster_compose::{Loaded, ProjectMount, SentMount, has_content, is_never_sent};
-use roster_model::spec::Mount;
+use roster_client::{
+    Client, ConnectOptions,
+    apply::{Wanted, request_plan},
+};
+use roster_compose::{Loaded, ProjectMount, SentMount, has_content};
+use roster_model::spec::{Mount, sent_files::is_never_sent};
+use roster_project_files::{listing::join, merge::difference};
 
 use self::{
     cluster::Cluster,
-    copies::CopiedMount,
     decision::{Candidate, Local, Treatment},
+    mounts::StoredMount,
+    node_files::{NodeFiles, optional},
+    update::{Packer, Update},
 };
+pub(super) use self::{consent::Consent, decision::Policy};
 use super::{
     distribution::warn_of,
     sent_files::{self, SentFiles, exclude_data},
 };
-use crate::{error::Error, render::notice};
-
-/// Whether rctl may copy a writable directory of which Git cannot tell what is source code and what is local data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Consent {
-    Given,
-    /// A terminal is asked, and a script is refused.
-    Ask,
-    /// Nothing is copied yet, as in a plan.
-    NotNeeded,
-}
+use crate::{error::Error, git::WorkTree, render::notice};
 
 /// What remains to be done after the mounts of a file have been rewritten.
 #[derive(Debug, Default)]
 pub(super) struct ProjectFiles {
     cluster: Cluster,
-    copied: Vec<CopiedMount>,
+    /// `None` if the file mounts no local files.
+    nodes: Option<NodeFiles>,
+    stored: Vec<StoredMount>,
+    /// The mounts that use their own path on a node.
+    bound: Vec<ProjectMount>,
+    updates: Vec<Update>,
+    /// The positions in `updates` of the ignored sources that are sent.
+    seeds: Vec<usize>,
 }
 
 impl ProjectFiles {
     /// Rewrites the mounts, and adds those to be sent to `loaded.sent`. This needs all services of the file, because any
-    /// of them may write to a directory. `is_sent_by_option`: `--send-files` was given.
+    /// of them may write to a directory.
     pub(super) async fn decide(
         loaded: &mut Loaded,
-        is_sent_by_option: bool,
+        policy: Policy,
         client: &Client,
         options: &ConnectOptions,
     ) -> Result<Self, Error> {
         let mut excluded = exclude_data(loaded, client, options).await?;
         let mut this = Self::default();
+        if !loaded.project_mounts.is_empty() || !loaded.sent.is_empty() {
+            this.nodes = Some(NodeFiles::connect(options).await?);
+        }
         if !loaded.project_mounts.is_empty() {
             this.cluster = Cluster::read(loaded, client, options).await?;
+            this.leave_unwritten_directories(loaded).await;
         }
-        let candidates = loaded.project_mounts.iter().map(|mount| candidate(mount, &loaded.sent));
-        let candidates: Vec<Candidate> = candidates.collect();
-        let treatments = decision::decide(&loaded.stack, &candidates, &this.cluster, is_sent_by_option);
+        let candidates = Vec::from_iter(loaded.project_mounts.iter().map(|mount| candidate(mount, &loaded.sent)));
+        let treatments = decision::decide(&loaded.stack, &candidates, &this.cluster, policy, sent_files::is_sendable);
         for (Candidate { project, .. }, treatment) in candidates.iter().zip(treatments) {
             loaded.sent.retain(|sent| *sent != project.mount);
             if !matches!(treatment, Treatment::Bind { .. }) {
@@ -69,6 +89,29 @@ impl ProjectFiles {
         Ok(this)
     }
 
+    /// Once its last mount becomes read-only, a directory without data gives way to sent files, so replicas can spread.
+    async fn leave_unwritten_directories(&mut self, loaded: &Loaded) {
+        let (Some(nodes), writable) = (&self.nodes, mounts::writable_sources(loaded)) else { return };
+        for project in &loaded.project_mounts {
+            let Some(mount) = self.cluster.stored_mount(&loaded.stack.name, project) else { continue };
+            let is_unchanged = self.cluster.deployed_mount(&project.mount) == Some(&mount.mount());
+            let mut others =
+                self.cluster.deployed.iter().filter(|(name, _)| !loaded.stack.services.contains_key(*name));
+            let has_writer =
+                writable.iter().any(|source| source.starts_with(&mount.root) || mount.root.starts_with(source))
+                    || others.any(|(_, spec)| spec.task.writable_volumes().any(|name| *name == mount.volume));
+            let mut is_left = !is_unchanged && !has_writer && has_content(&mount.root).unwrap_or(false);
+            for node in &self.cluster.volumes[&mount.volume] {
+                // A directory that cannot be read may have data.
+                let remote = nodes.stored(&mount.whole_directory(), node);
+                is_left = is_left && optional(remote.is_as_sent()).await.unwrap_or(false);
+            }
+            if is_left {
+                self.cluster.volumes.remove(&mount.volume);
+            }
+        }
+    }
+
     fn rewrite(&mut self, loaded: &mut Loaded, project: &ProjectMount, treatment: Treatment) -> Result<(), Error> {
         let SentMount { service, source, target, .. } = &project.mount;
         let title = format!("{}/{service}", loaded.stack.name);
@@ -76,8 +119,6 @@ impl ProjectFiles {
         let Some(mount) = spec.task.mounts.iter_mut().find(|mount| mount.target() == target) else { return Ok(()) };
         match treatment {
             Treatment::Send => loaded.sent.push(project.mount.clone()),
-            Treatment::SendUnlessUnfit if sent_files::is_sendable(source) => loaded.sent.push(project.mount.clone()),
-            Treatment::SendUnlessUnfit => _ = spec.project_sources.insert(source.clone(), String::new()),
             Treatment::KeepSent(deployed) => {
                 notice::warn(&format!(
                     "{title}: {} does not exist, so it keeps the files sent earlier",
@@ -94,42 +135,130 @@ impl ProjectFiles {
                     ));
                 } else if lacks_files {
                     notice::warn(&format!(
-                        "{title}: no node is known to have the files in {}, so {} is empty; `rctl apply --send-files` \
+                        "{title}: no node is known to have the files in {}, so {} may be empty; `rctl apply --send-files` \
                          provides them",
                         source.display(),
                         target.display()
                     ));
                 }
+                self.bound.extend((used == *source).then(|| project.clone()));
                 if let Mount::Bind { source, .. } = mount {
                     source.clone_from(&used);
                 }
                 spec.project_sources.extend(is_tracked.then(|| (used, String::new())));
             }
-            Treatment::Copy { root } => {
-                let copied = CopiedMount::new(&loaded.stack.name, project.clone(), root, &self.cluster);
-                *mount = copied.mount();
-                loaded.stack.volumes.insert(copied.volume.clone(), copied.volume_spec());
-                self.copied.push(copied);
+            Treatment::Store { root, inner } => {
+                let stored = StoredMount::new(&loaded.stack.name, project, &root);
+                *mount = stored.mount();
+                loaded.stack.volumes.insert(stored.volume.clone(), stored.volume_spec());
+                for path in &inner {
+                    let mut nested = project.clone();
+                    (nested.mount.source, nested.mount.target) = (source.join(path), target.join(path));
+                    let nested = StoredMount::new(&loaded.stack.name, &nested, &nested.mount.source);
+                    spec.task.mounts.push(nested.mount());
+                    self.stored.push(nested);
+                }
+                self.stored.push(StoredMount { mount_points: inner, ..stored });
             }
             Treatment::Refuse => return Err(never_sent(&title, source, target)),
         }
         Ok(())
     }
 
-    /// Packs the files of the copies for the services that `loaded` still has.
-    pub(super) fn pack(&mut self, loaded: &mut Loaded, sent: &mut SentFiles, consent: Consent) -> Result<(), Error> {
-        self.copied.retain(|copied| loaded.stack.services.contains_key(&copied.project.mount.service));
-        copies::pack(&mut self.copied, &mut loaded.stack, &self.cluster, sent, consent)
+    /// Packs the sources of the stored directories, for the services that `loaded` still has. Fails at a conflict.
+    pub(super) async fn pack(
+        &mut self,
+        loaded: &mut Loaded,
+        sent: &mut SentFiles,
+        consent: Consent,
+    ) -> Result<(), Error> {
+        let Some(nodes) = &self.nodes else { return Ok(()) };
+        self.stored.retain(|stored| loaded.stack.services.contains_key(&stored.project.mount.service));
+        self.bound.retain(|project| loaded.stack.services.contains_key(&project.mount.service));
+        if consent != Consent::NotNeeded {
+            self.refuse_blind_mounts()?;
+        }
+        let mut by_source: BTreeMap<PathBuf, Vec<StoredMount>> = BTreeMap::new();
+        for mount in &self.stored {
+            by_source.entry(mount.source().to_owned()).or_default().push(mount.clone());
+        }
+        let writable = mounts::writable_sources(loaded);
+        let mut packer = Packer { stack: &mut loaded.stack, sent, cluster: &self.cluster, nodes, consent };
+        for (source, mut mounts) in by_source {
+            // Messages name the first mount's service, in commands that write.
+            mounts.sort_by_key(|mount| mount.project.mount.read_only);
+            self.updates.push(packer.pack(mounts, writable.contains(&source)).await?);
+        }
+        report::refuse_conflicts(&self.updates)
     }
 
-    /// Says what becomes of each copy. With `quiet`, only warns.
-    pub(super) fn report(&self, loaded: &Loaded, quiet: bool) {
-        copies::report(&self.copied, &loaded.stack.name, quiet);
+    /// A new bind mount would stay one, although its node may turn out to lack the files.
+    fn refuse_blind_mounts(&self) -> Result<(), Error> {
+        let mounts = self.bound.iter().map(|project| &project.mount).filter(|_| self.cluster.are_all_silent);
+        let mut new = mounts.filter(|mount| self.cluster.deployed_source(mount) != Some(&mount.source));
+        match new.find(|mount| has_content(&mount.source).unwrap_or(false)) {
+            None => Ok(()),
+            Some(SentMount { service, source, .. }) => Err(Error::Refused(format!(
+                "no node responds, so it is unknown whether {service} would find the files in {}. Nothing was changed: \
+                 apply again once `rctl node ls` shows a Ready node",
+                source.display()
+            ))),
+        }
     }
 
-    /// Fails if the checkout and a container have both changed a file.
-    pub(super) async fn check_conflicts(&self, sent: &SentFiles, options: &ConnectOptions) -> Result<(), Error> {
-        copies::check_conflicts(&self.copied, &self.cluster, sent, options).await
+    /// Decides which ignored sources seed their directories.
+    pub(super) async fn choose_seeds(&mut self, loaded: &Loaded, consent: Consent) -> Result<(), Error> {
+        let Some(nodes) = &self.nodes else { return Ok(()) };
+        for (index, update) in self.updates.iter().enumerate().filter(|(_, update)| update.is_ignored) {
+            if seed::is_wanted(update, &loaded.stack, &self.cluster, nodes, consent).await? {
+                self.seeds.push(index);
+            }
+        }
+        Ok(())
+    }
+
+    /// Says what changes in each mount. With `quiet`, only warns.
+    pub(super) async fn report(&self, loaded: &Loaded, sent: &SentFiles, quiet: bool) {
+        let Some(nodes) = &self.nodes else { return };
+        for mount in &loaded.sent {
+            if let Some((deployed, listing)) = sent.report(loaded, mount, quiet)
+                && let Some(before) = nodes.list_image(deployed).await
+            {
+                let source = Path::new(".").join(mount.source.strip_prefix(&loaded.directory).unwrap_or(&mount.source));
+                let name = |path: &Path| join(&source, path).display().to_string();
+                report::print_actions(&difference(&before, listing), name);
+            }
+        }
+        for update in &self.updates {
+            if !quiet {
+                report::print_update(update, &loaded.stack, &self.cluster);
+            }
+            report::warn_of_update(update, &loaded.stack);
+        }
+        let mut compared = BTreeSet::new();
+        for project in self.bound.iter().filter(|project| compared.insert(&project.mount.source)) {
+            report::warn_of_other_files(project, &self.cluster, nodes).await;
+        }
+        if !quiet {
+            let reachable = self.updates.iter().filter(|update| !update.previews.is_empty());
+            let mounts = Vec::from_iter(reachable.flat_map(|update| update.mounts.clone()));
+            notes::mention_fetch(&mounts, &loaded.stack, nodes).await;
+        }
+    }
+
+    /// Makes the stored directories ready for the apply of `wanted`.
+    pub(super) async fn prepare_directories(&self, wanted: &Wanted, client: &mut Client) -> Result<(), Error> {
+        let Some(nodes) = &self.nodes else { return Ok(()) };
+        if !self.seeds.is_empty() {
+            let plan = request_plan(client, wanted, false).await?;
+            for index in &self.seeds {
+                seed::send(&self.updates[*index], &plan, &self.cluster, nodes).await?;
+            }
+        }
+        for update in &self.updates {
+            update.prepare_merge(nodes).await?;
+        }
+        Ok(())
     }
 }
 
@@ -143,15 +272,21 @@ fn candidate(project: &ProjectMount, sent: &[SentMount]) -> Candidate {
         // Such as a database's directory. If it has to be sent, that reports the error.
         Err(_) => Local::Content,
     };
-    Candidate { project: project.clone(), local, is_selected: sent.contains(&project.mount) }
+    let is_outside = project.relative(source).starts_with("..") && WorkTree::find(source).is_none();
+    Candidate {
+        project: project.clone(),
+        local,
+        is_directory: !source.is_file(),
+        is_outside,
+        is_selected: sent.contains(&project.mount),
+    }
 }
 
 fn never_sent(service: &str, source: &Path, target: &Path) -> Error {
     Error::Refused(format!(
         "{service}: no node has {source}, and `.env` and `.git` are never sent, because they often hold credentials. \
-         Replace the mount with `secrets: [{{source: env, target: {}}}]`, and declare `secrets: {{env: {{file: \
-         {source}}}}}` at the top level. Or write `x-send: false` on the mount",
-        target.display(),
+         Replace the mount with {}. Or write `x-send: false` on the mount",
+        report::secret_advice(source, target),
         source = source.display(),
     ))
 }

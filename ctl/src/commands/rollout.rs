@@ -11,7 +11,7 @@ use roster_model::{
 use roster_proto::wire::{self, change_rollout_request::Action};
 use roster_views::rollout::{RolloutInfo, RolloutState};
 
-use super::{converge, now, unknown, write_out};
+use super::{converge, now, project_files::notes, unknown, write_out};
 use crate::{
     cli::{ChangeRollout, Rollout, RolloutStatus, Waiting},
     error::{Error, Outcome},
@@ -56,6 +56,9 @@ async fn go(
     action: Action,
 ) -> Result<Outcome, Error> {
     let (version, services) = change(client, &args.target.target, action).await?;
+    if action == Action::Undo {
+        notes::warn_of_shared_files(&services, client).await?;
+    }
     if args.waiting.detach {
         if !args.quiet {
             converge::print_detached(version);

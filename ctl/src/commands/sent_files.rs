@@ -1,7 +1,6 @@
 //! Packs the sources of bind mounts into images, and loads those into the cluster.
 
 mod data;
-mod layer;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use roster_client::{Client, ConnectOptions};
+use roster_client::{Client, ConnectOptions, Transport};
 use roster_compose::{Loaded, SentMount};
 use roster_model::{
     id::ServiceName,
@@ -19,11 +18,14 @@ use roster_model::{
         sent_files::{NAME_PREFIX, short_id},
     },
 };
+use roster_project_files::{
+    layer::{self, Files, Layer, Owner},
+    listing::Listing,
+};
 use roster_proto::wire;
 use serde_json::json;
 
-use self::layer::Owner;
-pub(super) use self::{data::exclude_data, layer::is_sendable};
+pub(super) use self::data::exclude_data;
 use super::{distribution::warn_of, image_archive, plain};
 use crate::{
     error::Error,
@@ -36,50 +38,42 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct SentFiles {
     /// By source, and by the checkout's owner if the image does not depend on it.
-    images: BTreeMap<(PathBuf, Option<Owner>), Image>,
-    /// The images for copies in volumes, by ID.
-    copies: BTreeMap<String, CopyImage>,
+    images: BTreeMap<(PathBuf, Option<Owner>), (Image, Listing)>,
+    /// The images for stored directories and plain containers, by ID.
+    others: BTreeMap<String, Image>,
     /// The IDs of the images that the stack mounts now, by service and target.
     deployed: BTreeMap<(ServiceName, PathBuf), String>,
 }
 
-#[derive(Debug)]
-struct Image {
-    id: String,
+#[derive(Clone, Debug)]
+pub(super) struct Image {
+    pub(super) id: String,
+    source: PathBuf,
     archive: Bytes,
     /// The total size of the files.
     size: u64,
 }
 
-#[derive(Debug)]
-struct CopyImage {
-    source: PathBuf,
-    image: Image,
-    fingerprints: Vec<(PathBuf, String)>,
-}
-
-/// A digest of the names and contents of the source's files. `None` if it could not be sent.
-pub(super) fn digest(source: &Path, ignored: &BTreeSet<PathBuf>) -> Option<String> {
-    let mut listing = Vec::new();
-    for (path, fingerprint) in layer::fingerprints(&layer::pack_except(source, ignored).ok()?.0).ok()? {
-        listing.extend([path.as_os_str().as_encoded_bytes(), b"\0", fingerprint.as_bytes(), b"\0"].concat());
-    }
-    Some(image_archive::hex(&listing))
+/// Whether the source is readable and within the limits.
+pub(super) fn is_sendable(source: &Path) -> bool {
+    Files::find(source, &BTreeSet::new()).and_then(|files| files.list()).is_ok()
 }
 
 impl Image {
-    fn pack(source: &Path, checkout_owner: Option<Owner>) -> Result<Self, Error> {
-        let (layer, size) = layer::pack(source, checkout_owner)?;
-        Self::from_layer(source, &layer, size)
+    fn pack(source: &Path, checkout_owner: Option<Owner>) -> Result<(Self, Listing), Error> {
+        let layer = Files::find(source, &BTreeSet::new())?.pack(checkout_owner, &BTreeSet::new())?;
+        Ok((Self::new(source, &layer, None)?, layer.listing))
     }
 
-    fn from_layer(source: &Path, layer: &[u8], size: u64) -> Result<Self, Error> {
+    /// With `replaced`, the image gets another ID than that one, even if it has the same files.
+    pub(super) fn new(source: &Path, layer: &Layer, replaced: Option<&str>) -> Result<Self, Error> {
+        let settings = replaced.map_or_else(|| json!({}), |id| json!({"Labels": {"roster.replaces": id}}));
         // Without an architecture, every node accepts the image as its own.
-        let config = image_archive::config(json!({"config": {}, "os": "linux"}), layer);
+        let config = image_archive::config(json!({"config": settings, "os": "linux"}), &layer.tar);
         let id = format!("sha256:{}", image_archive::hex(config.as_bytes()));
-        let archive = image_archive::archive(&format!("{NAME_PREFIX}{}", short_id(&id)), &config, layer)
+        let archive = image_archive::archive(&format!("{NAME_PREFIX}{}", short_id(&id)), &config, &layer.tar)
             .map_err(|error| Error::io(format!("cannot pack {}", source.display()), error))?;
-        Ok(Self { id, archive, size })
+        Ok(Self { id, source: source.to_owned(), archive, size: layer.size })
     }
 }
 
@@ -119,12 +113,12 @@ impl SentFiles {
         let checkout_owner = mount.read_only.then(|| layer::owner(checkout)).transpose()?;
         let key = (source.clone(), checkout_owner);
         let packed = if self.images.contains_key(&key) { None } else { Some(Image::pack(source, checkout_owner)?) };
-        let id = packed.as_ref().unwrap_or_else(|| &self.images[&key]).id.clone();
+        let id = packed.as_ref().unwrap_or_else(|| &self.images[&key]).0.id.clone();
         // Earlier releases kept all owners. Their image stays until the files change, so that nothing restarts.
         let deployed = self.deployed.get(&(mount.service.clone(), mount.target.clone()));
         if let Some(deployed) = deployed.filter(|deployed| mount.read_only && **deployed != id) {
             let with_owners = Image::pack(source, None)?;
-            if with_owners.id == *deployed {
+            if with_owners.0.id == *deployed {
                 self.images.insert((source.clone(), None), with_owners);
                 return Ok(deployed.clone());
             }
@@ -133,61 +127,60 @@ impl SentFiles {
         Ok(id)
     }
 
-    /// Packs a source for its copy in a volume, and returns the ID of the image.
-    pub(super) fn pack_copy(&mut self, source: &Path, ignored: &BTreeSet<PathBuf>) -> Result<String, Error> {
-        let (layer, size) = layer::pack_except(source, ignored)?;
-        let fingerprints = layer::fingerprints(&layer)
-            .map_err(|error| Error::io(format!("cannot pack {}", source.display()), error))?;
-        let image = Image::from_layer(source, &layer, size)?;
-        let id = image.id.clone();
-        self.copies.insert(id.clone(), CopyImage { source: source.to_owned(), image, fingerprints });
-        Ok(id)
+    /// Adds an image to those that are uploaded, and returns its ID.
+    pub(super) fn add(&mut self, image: Image) -> String {
+        self.others.entry(image.id.clone()).or_insert(image).id.clone()
     }
 
-    /// The files of an image from [`Self::pack_copy`].
-    pub(super) fn fingerprints(&self, id: &str) -> &[(PathBuf, String)] {
-        self.copies.get(id).map_or(&[], |copy| &copy.fingerprints)
+    /// Returns the ID of the source's image.
+    pub(super) fn pack_source(&mut self, source: &Path) -> Result<String, Error> {
+        Ok(self.add(Image::pack(source, None)?.0))
     }
 
-    /// Lists what is sent, unless `quiet`, and warns about writable mounts.
-    pub(super) fn report(&self, loaded: &Loaded, quiet: bool) {
-        for SentMount { service, source, target, read_only, .. } in &loaded.sent {
-            let mut mounts = loaded.stack.services.get(service).into_iter().flat_map(|spec| spec.task.sent_files());
-            let id = mounts.find_map(|(mounted, id)| (mounted == target).then_some(id));
-            let Some(image) = self.images.values().find(|image| id == Some(&image.id)) else { continue };
-            let service = format!("{}/{service}", loaded.stack.name);
-            let (source, target) = (clean(&source.to_string_lossy()), clean(&target.to_string_lossy()));
-            if !quiet {
-                let (id, size) = (short_id(&image.id), bytes(image.size));
-                anstream::eprintln!("{service}: {source} is sent for {target} ({id}, {size})");
-            }
-            if !read_only {
-                warn_of(&[format!(
-                    "{service}: {target} is writable: each container gets its own copy, and its changes are lost when \
-                     it is replaced or restarted; mount it read-only, or use a named volume for data"
-                )]);
-            }
+    /// Warns about a writable mount. Unless `quiet`, says if it gets other files, and returns the image that they replace
+    /// and their listing.
+    pub(super) fn report(&self, loaded: &Loaded, mount: &SentMount, quiet: bool) -> Option<(&str, &Listing)> {
+        let SentMount { service, source, target, read_only, .. } = mount;
+        let (_, id) = loaded.stack.services.get(service)?.task.sent_files().find(|(mounted, _)| mounted == target)?;
+        let (image, listing) = self.images.values().find(|(image, _)| image.id == id)?;
+        let deployed = self.deployed.get(&(service.clone(), target.clone())).map(String::as_str);
+        let service = format!("{}/{service}", loaded.stack.name);
+        let (source, target) = (clean(&source.to_string_lossy()), clean(&target.to_string_lossy()));
+        if !read_only {
+            warn_of(&[format!(
+                "{service}: {target} is writable: each container gets its own files, and its changes are lost when it is \
+                 replaced or restarted; mount it read-only, or use a named volume for data"
+            )]);
         }
+        if quiet || deployed == Some(id) {
+            return None;
+        }
+        anstream::eprintln!("{service}: {source} is sent for {target} ({}, {})", short_id(id), bytes(image.size));
+        Some((deployed?, listing))
     }
 
     /// Uploads the images that the cluster does not have yet.
-    pub(super) async fn upload(&self, client: &mut Client, options: &ConnectOptions) -> Result<(), Error> {
-        if self.images.is_empty() && self.copies.is_empty() {
+    pub(super) async fn upload(&self, options: &ConnectOptions) -> Result<(), Error> {
+        if self.images.is_empty() && self.others.is_empty() {
             return Ok(());
         }
-        let mut library = roster_client::library(options).await?;
-        let copies = self.copies.values().map(|copy| (&copy.source, &copy.image));
-        for (source, image) in self.images.iter().map(|((source, _), image)| (source, image)).chain(copies) {
+        self.upload_over(&roster_client::connected(options).await?).await
+    }
+
+    pub(super) async fn upload_over(&self, transport: &Transport) -> Result<(), Error> {
+        let mut client = roster_client::control_over(transport.clone());
+        let mut library = roster_client::library_over(transport.clone());
+        for image in self.images.values().map(|(image, _)| image).chain(self.others.values()) {
             let request = wire::InspectImageRequest { reference: image.id.clone(), node: String::new() };
             // If the lookup fails for another reason than a missing image, the upload reports it.
             if let Ok(Ok(_)) = tokio::time::timeout(LOOKUP_TIMEOUT, library.inspect(request)).await {
                 continue;
             }
             let header = wire::LoadImageHeader { nodes: Vec::new(), on_demand: true, import: None };
-            match image_archive::load(client, header, image.archive.clone()).await {
+            match image_archive::load(&mut client, header, image.archive.clone()).await {
                 Ok(problems) => warn_of(&problems),
                 Err(Error::Refused(reason)) => {
-                    return Err(Error::Refused(format!("cannot send {}: {reason}", source.display())));
+                    return Err(Error::Refused(format!("cannot send {}: {reason}", image.source.display())));
                 }
                 Err(error) => return Err(error),
             }
@@ -216,7 +209,7 @@ mod tests {
             sent.deployed.extend(deployed.map(|id| ((mount.service.clone(), mount.target.clone()), id.clone())));
             sent.pack_mount(mount, &loaded.directory).unwrap()
         };
-        let earlier = Image::pack(&file, None).unwrap().id;
+        let earlier = Image::pack(&file, None).unwrap().0.id;
         assert_ne!(packed(None), earlier);
         assert_eq!(packed(Some(&earlier)), earlier);
         fs::write(&file, "second").unwrap();

@@ -13,7 +13,9 @@ use roster_proto::wire;
 use super::{
     Failures, converge,
     live::{self, Attachment, Ending},
-    plain, unknown, write_out,
+    plain,
+    project_files::notes::Notes,
+    unknown, write_out,
 };
 use crate::{
     cli::{Restart, Start, Stop, Waiting},
@@ -34,8 +36,9 @@ pub(super) async fn start(args: Start, options: &ConnectOptions) -> Result<Outco
 
 pub(super) async fn restart(args: Restart, options: &ConnectOptions) -> Result<Outcome, Error> {
     let transport = roster_client::connected(options).await?;
+    let notes = Notes::new(&args.targets, &transport).await;
     let restarted = Containers::new(transport.clone()).restart(wire::RestartRequest { targets: args.targets }).await?;
-    wait_until_up(&transport, restarted.into_inner(), args.waiting).await
+    notes.with_difference(Box::pin(wait_until_up(&transport, restarted.into_inner(), args.waiting))).await
 }
 
 async fn wait_until_up(

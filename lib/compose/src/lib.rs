@@ -92,7 +92,7 @@ mod tests;
 pub use locate::is_here;
 pub use networks::host_address;
 pub use problem::{Excerpt, Location, Problem, Problems, Severity};
-pub use send::{ProjectMount, SentMount, has_content, is_never_sent};
+pub use send::{ProjectMount, SentMount, has_content};
 
 /// Maximum replicas per service. The store and the planner have been benchmarked up to this number.
 pub const MAX_REPLICAS: u32 = 10_000;

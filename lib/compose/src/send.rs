@@ -13,7 +13,7 @@ use roster_model::{
     id::ServiceName,
     spec::{
         Mount, is_socket_name,
-        sent_files::{KEY, is_placeholder},
+        sent_files::{KEY, is_never_sent, is_placeholder},
     },
 };
 
@@ -40,7 +40,7 @@ pub struct SentMount {
     pub(super) index: usize,
 }
 
-/// A bind mount of a path in the project directory, or of a relative path in its Git work tree, for which
+/// A bind mount of a path in the project directory, or of a relative path in the tree around it, for which
 /// the file makes no final choice with `x-send` or `x-pin`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProjectMount {
@@ -58,11 +58,6 @@ impl ProjectMount {
         let common = self.directory.iter().zip(path).take_while(|(one, other)| one == other).count();
         self.directory.iter().skip(common).map(|_| OsStr::new("..")).chain(path.iter().skip(common)).collect()
     }
-}
-
-/// Whether a file or directory of this name is excluded, because it usually contains credentials.
-pub fn is_never_sent(name: &OsStr) -> bool {
-    name == ".git" || name == ".env"
 }
 
 /// A bind mount as it is written.
@@ -178,7 +173,8 @@ pub(super) fn select(
         };
         let is_open = matches!(bind.send, None | Some(SendMode::Auto));
         let is_relative = !bind.written.starts_with(['/', '~']);
-        let top = work_tree.filter(|_| is_relative).unwrap_or(directory);
+        let top = work_tree.or_else(|| common_parent(&bind.source, directory));
+        let top = top.filter(|_| is_relative).unwrap_or(directory);
         let is_project_mount = is_open && is_inside(&bind.source, top);
         if is_project_mount {
             let (mount, directory) = (mount.clone(), directory.to_owned());
@@ -196,12 +192,21 @@ pub(super) fn select(
                 context.error(bind.span, format!("{path} cannot be sent: {reason}")).help(reason.help());
             }
             Err(reason) => {
-                let message = format!("{path} is not sent and stays a bind mount: {reason}");
+                let message = format!("{path} is not sent: {reason}");
                 context.warning(bind.span, message).help(reason.help());
             }
         }
     }
     (sent, in_project)
+}
+
+/// Outside Git, the directory that `../` leads to counts as the project, unless it also holds the user's other files.
+fn common_parent<'a>(source: &Path, directory: &'a Path) -> Option<&'a Path> {
+    let parent = directory.ancestors().find(|ancestor| source.starts_with(ancestor))?;
+    let has_home = std::env::home_dir().is_some_and(|home| home.starts_with(parent));
+    // Such as `/srv` or `/tmp`.
+    let is_top_level = parent.iter().count() <= 2;
+    (!has_home && !is_top_level).then_some(parent)
 }
 
 /// False for a symlink that leads out, and for a socket or a device.

@@ -71,6 +71,8 @@ pub enum Feature {
     SharedImages,
     /// Taking and restoring snapshots of volumes. No spec requires it.
     Snapshots,
+    /// Listing, comparing and reading project files. No spec requires it.
+    ProjectListings,
     /// The agent reports the IDs of images, and finds any image as `NAME@ID`. No spec requires it.
     ImageIds,
     /// [`TaskSpec::volume_files`]
@@ -91,7 +93,7 @@ pub enum Feature {
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 39] = [
+    pub const ALL: [Self; 40] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
@@ -116,6 +118,7 @@ impl Feature {
         Self::PlainContainers,
         Self::Preparation,
         Self::Probes,
+        Self::ProjectListings,
         Self::ReplicaVolumes,
         Self::Rollback,
         Self::Schedules,
@@ -159,6 +162,7 @@ impl Feature {
             Self::PlainContainers => "plain_containers",
             Self::Preparation => "preparation",
             Self::Probes => "probes",
+            Self::ProjectListings => "project_listings",
             Self::ReplicaVolumes => "replica_volumes",
             Self::Rollback => "rollback",
             Self::Schedules => "schedules",

@@ -121,7 +121,7 @@ fn changes_to_writable_sent_files_end_with_the_container() {
     let cluster = Cluster::start();
     let project = Project::new(&compose("'./site:/site', './web.conf:/etc/web.conf'"), "first");
     let applied = project.apply(&cluster, &["--send-files"]);
-    assert!(applied.stderr.contains("shop/web: /site is writable: each container gets its own copy"), "{applied:?}");
+    assert!(applied.stderr.contains("shop/web: /site is writable: each container gets its own files"), "{applied:?}");
     let content = || shell(&cluster, "cat /site/index.html /etc/web.conf");
     shell(&cluster, "echo a > /site/index.html; echo b > /etc/web.conf");
     assert_eq!(content(), "a\nb\n");
@@ -170,7 +170,7 @@ fn data_and_large_sources_are_not_sent() {
 
     project.write("compose.yaml", &compose("'./empty:/data'"));
     let applied = project.apply(&cluster, &["--send-files"]);
-    assert!(applied.stderr.contains("is not sent and stays a bind mount: it is empty"), "{applied:?}");
+    assert!(applied.stderr.contains("is not sent: it is empty"), "{applied:?}");
     shell(&cluster, "touch /data/written");
     assert!(project.0.path().join("empty/written").exists());
     cluster.down();

@@ -12,6 +12,7 @@ use roster_model::{
     spec::{
         EndpointMode, HealthTest, Healthcheck, Mode, Mount, Placement, RestartCondition, RestartPolicy, ServiceSpec,
         StackSpec, TaskSpec, UpdatePolicy, VolumeSpec,
+        sent_files::{ONE_OFF_PREFIX, VolumeFiles},
     },
 };
 use roster_proto::wire;
@@ -45,7 +46,7 @@ pub(super) async fn current_image(
 /// Returns the one-off's name and the command that creates it. The same request always gives the same result.
 pub(super) fn command(
     state: &ClusterState,
-    request: wire::RunRequest,
+    mut request: wire::RunRequest,
     image: Option<String>,
     id: Option<&str>,
 ) -> Result<(ServiceId, Command), Status> {
@@ -57,9 +58,11 @@ pub(super) fn command(
     };
     let one_off = OneOff { of: of.name, remove_when_ended: request.remove_when_ended };
     let replica = request.replica;
-    let image = image.filter(|_| request.sources.is_none());
+    let sources = request.sources.take();
     let mut spec = once(&service.spec, request)?;
-    if let Some(image) = image {
+    if let Some(sources) = sources {
+        use_sources(state, &mut spec.task, ServiceSpec::try_from(sources).map_err(malformed)?.task, id)?;
+    } else if let Some(image) = image {
         spec.set_local_image(image);
     }
     choose_volumes(state, &mut spec.task, replica)?;
@@ -79,6 +82,31 @@ fn service(state: &ClusterState, name: &str) -> Result<ServiceId, Status> {
     let found = state.services.keys().find(|id| selection.has_service(id)).cloned();
     let missing = || FilterError::NotFound { what: "service", given: name.to_owned(), hint: String::new() };
     Ok(found.ok_or_else(missing)?)
+}
+
+/// Gives the one-off the image and the project files of the edited `sources`.
+fn use_sources(state: &ClusterState, task: &mut TaskSpec, sources: TaskSpec, id: Option<&str>) -> Result<(), Status> {
+    if let Some(name) = sources.project_volumes().find(|name| !state.volumes.contains_key(*name)) {
+        return Err(Status::failed_precondition(format!(
+            "the file has a new mount, whose volume {name} does not exist yet: run `rctl apply` first"
+        )));
+    }
+    // Under the service's own name, a replica that restarts would merge the deployed files again during the command.
+    let service = ServiceName::new(format!("{ONE_OFF_PREFIX}{}", suffix(id))).map_err(invalid_id)?;
+    task.image = sources.image;
+    for mount in sources.mounts {
+        let target = mount.target().to_owned();
+        if let Some(VolumeFiles { image, .. }) = sources.volume_files.get(&target) {
+            task.volume_files.insert(target.clone(), VolumeFiles { image: image.clone(), service: service.clone() });
+        } else if matches!(mount, Mount::Sent { .. }) {
+            task.volume_files.remove(&target);
+        } else {
+            continue;
+        }
+        task.mounts.retain(|deployed| deployed.target() != target);
+        task.mounts.push(mount);
+    }
+    Ok(())
 }
 
 /// Gives the one-off the volumes of one replica, if each has its own.
@@ -141,15 +169,6 @@ fn once(of: &ServiceSpec, request: wire::RunRequest) -> Result<ServiceSpec, Stat
         attended: request.attended,
         ..of.task.clone()
     };
-    if let Some(sources) = request.sources {
-        let sources = ServiceSpec::try_from(sources).map_err(malformed)?.task;
-        task.image = sources.image;
-        for sent in sources.mounts.into_iter().filter(|mount| matches!(mount, Mount::Sent { .. })) {
-            task.mounts.retain(|mount| mount.target() != sent.target());
-            task.volume_files.remove(sent.target());
-            task.mounts.push(sent);
-        }
-    }
     if let Some(entrypoint) = request.entrypoint {
         // The service's command is an argument of its own entrypoint.
         (task.entrypoint, task.command) = (Some(entrypoint.values), None);

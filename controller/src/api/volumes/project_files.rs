@@ -1,4 +1,4 @@
-//! What rctl needs to know before it sends or copies a project's files.
+//! What rctl needs to know before it sends or fetches a project's files.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,11 +17,15 @@ use roster_model::{
     id::{NodeId, VolumeName},
     spec::Placement,
 };
-use roster_proto::wire::{self, locate_files_response::Nodes, volume_answer::Answer, volume_request::Request};
-use tonic::Status;
+use roster_proto::wire::{
+    self, locate_files_response::Nodes, project_files_request::Location, volume_answer::Answer, volume_request::Request,
+};
+use tokio::sync::mpsc;
+use tonic::{Code, Status};
 
 use crate::{
-    dispatch::broker::Broker,
+    api::filter::resolve_node,
+    dispatch::broker::{Broker, Part},
     status::{invalid_id, malformed},
     survey,
 };
@@ -52,6 +56,7 @@ pub(super) async fn locate(
                 Answer::ParentsOfCreated(list) => {
                     list.paths.iter().for_each(|path| add(&mut response.with_only_created, path))
                 }
+                Answer::Identities(paths) => _ = response.identities.insert(node.to_string(), paths.clone()),
                 _ => {}
             }
         }
@@ -61,12 +66,14 @@ pub(super) async fn locate(
         paths.iter().filter(has_files).for_each(|path| add(&mut response.with_files, path));
         responded.insert(node);
     }
-    let volumes = state.volumes.keys().map(ToString::to_string).filter(|name| name.starts_with(&stack));
+    for (name, volume) in state.volumes.iter().filter(|(name, _)| name.as_str().starts_with(&stack)) {
+        response.volumes.push(name.to_string());
+        response.volume_nodes.insert(name.to_string(), Nodes { nodes: names(volume.all_nodes()) });
+    }
     Ok(wire::LocateFilesResponse {
         written: written.into_iter().collect(),
         silent: names(state.nodes.keys().filter(|node| !responded.contains(*node))),
         responded: names(&responded),
-        volumes: volumes.collect(),
         ..response
     })
 }
@@ -88,6 +95,54 @@ pub(super) async fn check(
         }
     }
     Ok(wire::FileConflicts { paths: paths.into_iter().collect() })
+}
+
+/// The nodes that may have the files, and can be asked for them.
+pub(super) fn candidates(state: &ClusterState, request: &wire::ProjectFilesRequest) -> Result<Vec<NodeId>, Status> {
+    let mut nodes = match &request.location {
+        Some(_) if !request.node.is_empty() => vec![resolve_node(state, &request.node)?],
+        Some(Location::Volume(name)) => {
+            let volume = state.volumes.get(&VolumeName::new(name.as_str()).map_err(invalid_id)?);
+            volume.into_iter().flat_map(|volume| volume.all_nodes()).cloned().collect()
+        }
+        Some(Location::Image(_)) => survey::ready(state),
+        _ => return Err(Status::invalid_argument("name a volume, an image, or a host path and its node")),
+    };
+    let Some(first) = nodes.first().cloned() else { return Ok(nodes) };
+    nodes.retain(|node| state.node_is_ready(node) && state.node_knows(node, Feature::ProjectListings));
+    if !nodes.is_empty() {
+        Ok(nodes)
+    } else if state.node_is_ready(&first) {
+        Err(Status::unimplemented(format!("node {first} runs an earlier release: upgrade it")))
+    } else {
+        Err(Status::failed_precondition(format!("node {first} is unreachable: start that host")))
+    }
+}
+
+/// Forwards the response of the first node that has the files.
+pub(super) async fn forward(
+    broker: &Arc<Broker>,
+    nodes: Vec<NodeId>,
+    request: wire::ProjectFilesRequest,
+    replies: mpsc::Sender<Result<wire::ProjectFilesResponse, Status>>,
+) -> Result<(), Status> {
+    for node in nodes {
+        let mut answer = broker.ask(&node, survey::request(Request::ProjectFiles(request.clone()))).await?;
+        loop {
+            match answer.next().await.transpose().map_err(Status::from) {
+                Ok(Some(Part::Volume(wire::VolumeAnswer { answer: Some(Answer::ProjectFiles(response)) }))) => {
+                    if replies.send(Ok(response)).await.is_err() {
+                        return Ok(());
+                    }
+                }
+                Ok(Some(_)) => return Err(Status::internal(format!("node {node} sent an unexpected response"))),
+                Ok(None) => return Ok(()),
+                Err(status) if status.code() == Code::NotFound => break,
+                Err(status) => return Err(status),
+            }
+        }
+    }
+    Err(Status::not_found("no node has these files"))
 }
 
 fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> Vec<String> {

@@ -16,8 +16,8 @@ use roster_model::{id::ServiceName, report::ServiceView, spec::ServiceSpec};
 use crate::{
     cli::SpecFile,
     commands::{
-        self, downloads, plain,
-        project_files::{Consent, ProjectFiles},
+        self, downloads, plain, project,
+        project_files::{Consent, Policy, ProjectFiles},
         sent_files::SentFiles,
         service_builds::{Choices, build_services, share_builds},
     },
@@ -55,23 +55,9 @@ impl Sources {
         Self::load(&files, options, &services)
     }
 
-    /// As in Compose, naming a service activates its profiles.
-    pub(in crate::commands) fn load(
-        files: &[PathBuf],
-        mut options: Options,
-        services: &[String],
-    ) -> Result<Self, Error> {
-        if !services.is_empty()
-            && let Some(mut project) = outline(files, &options)?
-        {
-            options.profiles.extend(
-                services
-                    .iter()
-                    .filter_map(|name| project.services.remove(name))
-                    .flat_map(|service| service.inactive_profiles),
-            );
-        }
-        let loaded = roster_compose::load(files, &options)?;
+    pub(in crate::commands) fn load(files: &[PathBuf], options: Options, services: &[String]) -> Result<Self, Error> {
+        let send_files = options.send_files;
+        let loaded = project::load(files, options, services)?;
         commands::warn(&loaded.warnings);
         let known = || loaded.stack.services.keys();
         let find = |name: &String| {
@@ -83,7 +69,7 @@ impl Sources {
             })
         };
         let selected = services.iter().map(find).collect::<Result<_, _>>()?;
-        Ok(Self { loaded, selected, unselected: BTreeMap::new(), send_files: options.send_files })
+        Ok(Self { loaded, selected, unselected: BTreeMap::new(), send_files })
     }
 
     /// Pins the selected services to their images and files. For a plan, nothing is stored under a name.
@@ -94,7 +80,8 @@ impl Sources {
         client: &mut Client,
         options: &ConnectOptions,
     ) -> Result<(), Error> {
-        let mut project = ProjectFiles::decide(&mut self.loaded, self.send_files, client, options).await?;
+        let policy = Policy { send_files: self.send_files, ..Policy::default() };
+        let mut project = ProjectFiles::decide(&mut self.loaded, policy, client, options).await?;
         share_builds(&mut self.loaded, client).await?;
         if !self.selected.is_empty() {
             self.add_dependencies(&plain::listed(client, false).await?);
@@ -108,10 +95,9 @@ impl Sources {
             Purpose::Plan => Consent::NotNeeded,
             Purpose::Apply => Consent::Ask,
         };
-        project.pack(loaded, &mut sent, consent)?;
-        project.check_conflicts(&sent, options).await?;
-        sent.report(loaded, quiet);
-        project.report(loaded, quiet);
+        project.pack(loaded, &mut sent, consent).await?;
+        project.report(loaded, &sent, quiet).await;
+        project.choose_seeds(loaded, consent).await?;
         let choices = Choices { unnamed: purpose == Purpose::Plan, ..Choices::default() };
         build_services(&mut loaded.stack, &loaded.builds, &choices, quiet, options).await?;
         let shown = if quiet {
@@ -122,7 +108,8 @@ impl Sources {
         downloads::during(client, &shown, images::pin_file(client, loaded, purpose, find_login, notice::print))
             .await??;
         if purpose == Purpose::Apply {
-            sent.upload(client, options).await?;
+            sent.upload(options).await?;
+            project.prepare_directories(&self.wanted(), client).await?;
         }
         Ok(())
     }

@@ -25,7 +25,7 @@ use super::{
 use crate::{
     commands::{
         image_archive::hex,
-        project_files::{Consent, ProjectFiles},
+        project_files::{Consent, Policy, ProjectFiles},
         sent_files::SentFiles,
         service_builds::{Choices, build_services},
     },
@@ -87,7 +87,7 @@ pub(super) async fn warn_of_placement(cells: &Cells, client: &mut Client) -> Res
     Ok(())
 }
 
-/// Each run gets a fresh copy of a writable source, which is deleted with the stack.
+/// Each run gets a new stored directory for a writable source, which is deleted with the stack.
 async fn provide_project_files(
     loaded: &mut Loaded,
     sent: &mut SentFiles,
@@ -98,11 +98,13 @@ async fn provide_project_files(
     // Those that `x-send` selects are packed already.
     let packed = std::mem::take(&mut loaded.sent);
     loaded.project_mounts.retain(|project| !packed.contains(&project.mount));
-    let mut project = ProjectFiles::decide(loaded, false, client, options).await?;
+    let mut project =
+        ProjectFiles::decide(loaded, Policy { is_experiment: true, ..Policy::default() }, client, options).await?;
     sent.pack(loaded)?;
-    project.pack(loaded, sent, Consent::Given)?;
+    project.pack(loaded, sent, Consent::Given).await?;
     if is_reported {
-        project.report(loaded, false);
+        project.report(loaded, sent, false).await;
+        project.choose_seeds(loaded, Consent::NotNeeded).await?;
     }
     for volume in loaded.stack.volumes.values_mut().filter(|volume| !volume.external) {
         volume.labels.insert(LABEL.to_owned(), String::new());

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     cli::Exec,
-    commands::{environment::environment, plain},
+    commands::{environment::environment, plain, project_files::notes::Notes},
     error::{Error, Outcome},
     terminal,
 };
@@ -19,7 +19,7 @@ use crate::{
 pub(in crate::commands) async fn run(args: Exec, options: &ConnectOptions) -> Result<Outcome, Error> {
     let Exec { inside, detach, no_tty, leaving, target, command } = args;
     let transport = roster_client::connected(options).await?;
-    let (client, control) = (LiveClient::new(transport.clone()), roster_client::control_over(transport));
+    let (client, control) = (LiveClient::new(transport.clone()), roster_client::control_over(transport.clone()));
     // The session reports any error of this lookup.
     let is_service = async || plain::find(&control, &target).await.is_err();
     let Streams { input, tty: terminal } = match detach {
@@ -38,6 +38,7 @@ pub(in crate::commands) async fn run(args: Exec, options: &ConnectOptions) -> Re
         tools: false,
         detached: detach,
     };
+    let notes = Notes::new(std::slice::from_ref(&target), &transport).await;
     let session = Session {
         target,
         failed: false,
@@ -49,7 +50,7 @@ pub(in crate::commands) async fn run(args: Exec, options: &ConnectOptions) -> Re
         lasting: false,
         explains: false,
     };
-    match session.watch(client).await? {
+    match notes.with_difference(notes.with_fetch(Box::pin(session.watch(client)))).await? {
         SessionResult::Ended(ending) | SessionResult::Insisted(ending) => Ok(ending),
         SessionResult::Detached(name) => {
             if !detach {

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     cli::{Run, Settings, Waiting},
-    commands::{converge, environment::environment, plain, write_out},
+    commands::{converge, create::create, environment::environment, plain, project_files::notes::Notes, write_out},
     error::{Error, Outcome},
 };
 
@@ -51,7 +51,11 @@ pub(in crate::commands) async fn run(mut args: Run, options: &ConnectOptions) ->
             Err(Error::Usage(format!("--replica is only for a service, and there is no service {}", args.service)))
         }
         false => run_image(&args, attachment, transport).await,
-        true if args.settings == Settings::default() => run_service(request, attachment, transport).await,
+        true if args.settings == Settings::default() => {
+            let (notes, has_edits) = (Notes::new(&[args.service], &transport).await, request.sources.is_some());
+            let run = notes.with_fetch(Box::pin(run_service(request, attachment, transport)));
+            if has_edits { run.await } else { notes.with_difference(run).await }
+        }
         true => Err(Error::Usage(format!(
             "{0} is a service, and some of these options are only for an image: change its Compose file, or write \
              {0}:latest to run the image",
@@ -77,7 +81,7 @@ async fn is_service(client: &Client, name: &str) -> Result<bool, Error> {
 }
 
 async fn run_image(args: &Run, attachment: Option<Attachment>, transport: Transport) -> Result<Outcome, Error> {
-    let container = plain::create(&transport, &args.service, &args.process, &args.settings).await?;
+    let container = create(&transport, &args.service, &args.process, &args.settings).await?;
     let (id, mut containers) = (container.id.service(), Containers::new(transport.clone()));
     let start =
         wire::StartRequest { targets: vec![id.to_string()], attended: attachment.is_some(), ..Default::default() };

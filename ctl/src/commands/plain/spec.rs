@@ -22,7 +22,7 @@ type Key = (&'static str, &'static str, Value);
 /// A Compose file cannot name an anonymous volume, so its name has this prefix there.
 const ANONYMOUS: &str = "roster-anonymous";
 
-pub(super) fn read(
+pub(in crate::commands) fn read(
     image: &str,
     process: &Process,
     settings: &Settings,

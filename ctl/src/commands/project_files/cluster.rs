@@ -6,17 +6,22 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use roster_client::{Client, ConnectOptions};
-use roster_compose::{Loaded, SentMount};
+use roster_client::{Client, ConnectOptions, Volumes};
+use roster_compose::{Loaded, ProjectMount, SentMount};
 use roster_model::{
     collect::CollectBTree,
-    id::{ServiceName, VolumeName},
+    id::{ServiceName, StackName, VolumeName},
     spec::{Mount, ServiceSpec, sent_files::is_placeholder},
 };
+use roster_project_files::identity;
 use roster_proto::wire;
 use tonic::Code;
 
+use super::mounts::StoredMount;
 use crate::{commands::plain, error::Error};
+
+/// A controller waits only briefly for the nodes, which a busy host can miss.
+const LOCATE_ATTEMPTS: usize = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Cluster {
@@ -24,7 +29,10 @@ pub(super) struct Cluster {
     pub(super) deployed: BTreeMap<ServiceName, ServiceSpec>,
     /// Those of them that have run to completion.
     pub(super) finished: BTreeSet<ServiceName>,
-    pub(super) volumes: BTreeSet<VolumeName>,
+    /// Each with the nodes that have its data. An empty name stands for a node that the controller does not name.
+    pub(super) volumes: BTreeMap<VolumeName, Vec<String>>,
+    /// There are nodes, but none has responded.
+    pub(super) are_all_silent: bool,
     /// `None` if no node could be asked.
     pub(super) nodes: Option<Nodes>,
 }
@@ -36,7 +44,11 @@ pub(super) struct Nodes {
     pub(super) written: BTreeSet<PathBuf>,
     /// The nodes that each service's constraints allow.
     pub(super) eligible: BTreeMap<String, BTreeSet<String>>,
+    /// The nodes that see this very checkout.
+    pub(super) with_checkout: BTreeSet<String>,
     pub(super) is_any_silent: bool,
+    /// An earlier release would import a seed next to the directory that containers see.
+    pub(super) can_seed: bool,
 }
 
 impl Cluster {
@@ -44,14 +56,15 @@ impl Cluster {
         let mut this = Self::default();
         for view in plain::listed(client, false).await? {
             if view.id.stack == loaded.stack.name && !view.removing && view.one_off.is_none() {
-                this.volumes.extend(view.spec.task.project_volumes().cloned());
+                this.volumes.extend(view.spec.task.project_volumes().map(|name| (name.clone(), vec![String::new()])));
                 this.finished.extend((view.finished > 0).then(|| view.id.name.clone()));
                 this.deployed.insert(view.id.name, view.spec);
             }
         }
         let mounts = || loaded.project_mounts.iter().map(|project| &project.mount);
         let deployed = mounts().filter_map(|mount| this.deployed_source(mount));
-        let paths = mounts().map(|mount| mount.source.as_path()).chain(deployed).collect_set();
+        let paths =
+            mounts().map(|mount| mount.source.as_path()).chain(deployed).chain([&*loaded.directory]).collect_set();
         let placements =
             loaded.stack.services.iter().map(|(name, spec)| (name.to_string(), spec.placement.clone().into()));
         let request = wire::LocateFilesRequest {
@@ -59,27 +72,19 @@ impl Cluster {
             paths: paths.into_iter().map(|path| path.display().to_string()).collect(),
             placements: placements.collect_map(),
         };
-        let mut found = match roster_client::volumes(options).await?.locate(request).await {
-            Ok(response) => response.into_inner(),
-            // A viewer may plan but not query the nodes, and an earlier release has only bind mounts.
-            Err(status) if matches!(status.code(), Code::PermissionDenied | Code::Unimplemented) => return Ok(this),
-            Err(status) => return Err(status.into()),
-        };
-        this.volumes.extend(found.volumes.iter().filter_map(|name| name.parse().ok()));
-        // Once `./data` was created on a node, `.` exists there too. A directory that only groups such sources is the same.
-        for (path, lacking) in found.with_only_created.iter().filter(|(path, _)| has_own_files(path.as_ref())) {
-            if let Some(list) = found.with_files.get_mut(path) {
-                list.nodes.retain(|node| !lacking.nodes.contains(node));
-            }
+        let Some(mut found) = locate(roster_client::volumes(options).await?, request).await? else { return Ok(this) };
+        for name in &found.volumes {
+            let nodes = found.volume_nodes.remove(name).map_or_else(|| vec![String::new()], |list| list.nodes);
+            this.volumes.extend(name.parse().ok().map(|name| (name, nodes)));
         }
-        let names = |list: wire::locate_files_response::Nodes| list.nodes.into_iter().collect_set();
-        this.nodes = (!found.responded.is_empty()).then(|| Nodes {
-            with_files: found.with_files.into_iter().map(|(path, list)| (path.into(), names(list))).collect_map(),
-            written: found.written.into_iter().map(PathBuf::from).collect_set(),
-            eligible: found.eligible.into_iter().map(|(service, list)| (service, names(list))).collect_map(),
-            is_any_silent: !found.silent.is_empty(),
-        });
+        this.are_all_silent = found.responded.is_empty() && !found.silent.is_empty();
+        this.nodes = Nodes::new(found, &loaded.directory);
         Ok(this)
+    }
+
+    /// The mount of the existing stored directory that has the source.
+    pub(super) fn stored_mount(&self, stack: &StackName, project: &ProjectMount) -> Option<StoredMount> {
+        StoredMount::find(stack, project, |volume| self.volumes.contains_key(volume))
     }
 
     /// The mount that the service now has at the same target.
@@ -100,6 +105,21 @@ impl Cluster {
     }
 }
 
+/// `None` for a viewer, who may plan but not query the nodes, and for an earlier release, which has only bind mounts.
+pub(super) async fn locate(
+    mut volumes: Volumes,
+    request: wire::LocateFilesRequest,
+) -> Result<Option<wire::LocateFilesResponse>, Error> {
+    let mut attempts = 1;
+    loop {
+        match volumes.locate(request.clone()).await.map(tonic::Response::into_inner) {
+            Ok(found) if found.responded.is_empty() && attempts < LOCATE_ATTEMPTS => attempts += 1,
+            Err(status) if matches!(status.code(), Code::PermissionDenied | Code::Unimplemented) => return Ok(None),
+            found => return Ok(Some(found?)),
+        }
+    }
+}
+
 /// Whether the directory has files directly in it.
 fn has_own_files(directory: &Path) -> bool {
     let mut entries = fs::read_dir(directory).into_iter().flatten().flatten();
@@ -107,6 +127,48 @@ fn has_own_files(directory: &Path) -> bool {
 }
 
 impl Nodes {
+    /// `checkout` was among the requested paths. `None` if no node has responded.
+    pub(super) fn new(mut found: wire::LocateFilesResponse, checkout: &Path) -> Option<Self> {
+        // Once `./data` was created on a node, `.` exists there too. A directory that only groups such sources is the same.
+        for (path, lacking) in found.with_only_created.iter().filter(|(path, _)| has_own_files(path.as_ref())) {
+            if let Some(list) = found.with_files.get_mut(path) {
+                list.nodes.retain(|node| !lacking.nodes.contains(node));
+            }
+        }
+        let (local, key) = (identity::read(checkout, false), checkout.display().to_string());
+        let sees_checkout = |node: &&String| match found.identities.get(*node) {
+            Some(known) => {
+                local.as_ref().zip(known.paths.get(&key)).is_some_and(|(local, other)| identity::is_same(local, other))
+            }
+            // An earlier release only tells that it has the path.
+            None => found.with_files.get(&key).is_some_and(|list| list.nodes.contains(node)),
+        };
+        let with_checkout = found.responded.iter().filter(sees_checkout).cloned().collect_set();
+        let names = |list: wire::locate_files_response::Nodes| list.nodes.into_iter().collect_set();
+        (!found.responded.is_empty()).then(|| Self {
+            with_files: found.with_files.into_iter().map(|(path, list)| (path.into(), names(list))).collect_map(),
+            written: found.written.into_iter().map(PathBuf::from).collect_set(),
+            eligible: found.eligible.into_iter().map(|(service, list)| (service, names(list))).collect_map(),
+            with_checkout,
+            is_any_silent: !found.silent.is_empty(),
+            can_seed: found.identities.len() == found.responded.len(),
+        })
+    }
+
+    fn eligible_for(&self, mount: &SentMount) -> impl Iterator<Item = &String> {
+        self.eligible.get(mount.service.as_str()).into_iter().flatten()
+    }
+
+    pub(super) fn eligible_see_checkout(&self, mount: &SentMount) -> impl Iterator<Item = bool> {
+        self.eligible_for(mount).map(|node| self.with_checkout.contains(node))
+    }
+
+    /// The eligible nodes that have files of their own at the source's path.
+    pub(super) fn with_other_files(&self, mount: &SentMount) -> impl Iterator<Item = &String> {
+        let nodes = self.eligible_for(mount).zip(self.eligible_have(mount));
+        nodes.filter(|(node, has)| *has && !self.with_checkout.contains(*node)).map(|(node, _)| node)
+    }
+
     pub(super) fn any_has(&self, source: &Path) -> bool {
         self.with_files.get(source).is_some_and(|nodes| !nodes.is_empty())
     }
@@ -114,7 +176,6 @@ impl Nodes {
     /// For each node that is eligible for the service, whether it has the source's files.
     pub(super) fn eligible_have(&self, mount: &SentMount) -> impl Iterator<Item = bool> {
         let with_files = self.with_files.get(&mount.source);
-        let eligible = self.eligible.get(mount.service.as_str()).into_iter().flatten();
-        eligible.map(move |node| with_files.is_some_and(|nodes| nodes.contains(node)))
+        self.eligible_for(mount).map(move |node| with_files.is_some_and(|nodes| nodes.contains(node)))
     }
 }

@@ -3,10 +3,10 @@
 //! The first rule that applies wins:
 //!
 //! 1. A deployed mount stays what it is, and a writable one keeps its source even if this checkout has another path.
-//! 2. A mount of an existing copy, or of a path inside it, uses that copy.
-//! 3. A writable source with files that no node has gets a copy, which also serves the mounts inside it.
-//! 4. A read-only source is sent if an eligible node lacks it, unless it is read next to its writer.
-//! 5. Any other stays a bind mount, and the controllers keep its replicas on the nodes that have files there.
+//! 2. A source in a stored directory uses that. A writable one gets a directory unless a node sees the checkout, or has
+//!    its own files at the path.
+//! 3. A read-only source is sent, unless every eligible node sees the checkout, or it is a node's data.
+//! 4. Any other is a bind mount, and the controllers keep its replicas on the nodes that have files there.
 
 #[cfg(test)]
 mod tests;
@@ -17,16 +17,28 @@ use std::{
 };
 
 use roster_compose::{ProjectMount, SentMount};
-use roster_model::spec::{Mode, Mount, StackSpec};
+use roster_model::spec::{Mode, Mount, Propagation, StackSpec};
 
-use super::{cluster::Cluster, copies};
+use super::cluster::{Cluster, Nodes};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::commands) struct Policy {
+    /// `--send-files`
+    pub(in crate::commands) send_files: bool,
+    /// The stack's volumes are deleted after a run, so a directory for its output must not be one.
+    pub(in crate::commands) is_experiment: bool,
+}
 
 #[derive(Debug)]
 pub(super) struct Candidate {
     pub(super) project: ProjectMount,
     pub(super) local: Local,
+    /// Also true for a missing source.
+    pub(super) is_directory: bool,
     /// `x-send` or `--send-files` selects it, and it does not look like data.
     pub(super) is_selected: bool,
+    /// It is in neither the project directory nor a Git work tree, so other stacks may share it.
+    pub(super) is_outside: bool,
 }
 
 /// What the source is where rctl runs.
@@ -48,29 +60,30 @@ pub(super) enum Treatment {
         lacks_files: bool,
     },
     Send,
-    /// Some node has the files, so a source that cannot be sent stays a bind mount.
-    SendUnlessUnfit,
     KeepSent(Mount),
-    /// `root` is the source that the copy was made of.
-    Copy {
+    Store {
+        /// The source for which the directory is stored.
         root: PathBuf,
+        /// The paths below the mount's source that have stored directories of their own.
+        inner: BTreeSet<PathBuf>,
     },
     /// The files are needed, but are never sent.
     Refuse,
 }
 
-/// Returns a treatment for each candidate. `is_sent_by_option`: `--send-files` was given.
+/// Returns a treatment for each candidate. `is_sendable` reads a source, so it is called only if the result matters.
 pub(super) fn decide(
     stack: &StackSpec,
     candidates: &[Candidate],
     cluster: &Cluster,
-    is_sent_by_option: bool,
+    policy: Policy,
+    is_sendable: fn(&Path) -> bool,
 ) -> Vec<Treatment> {
-    let mut rules =
-        Rules { stack, candidates, cluster, is_sent_by_option, moved: BTreeMap::new(), new_copies: BTreeSet::new() };
+    let (moved, new_roots) = Default::default();
+    let mut rules = Rules { stack, candidates, cluster, policy, is_sendable, moved, new_roots };
     rules.moved = candidates.iter().filter_map(|candidate| rules.earlier_source(candidate)).collect();
-    let copied = candidates.iter().filter(|candidate| rules.needs_copy(candidate));
-    rules.new_copies = copied.map(|candidate| candidate.project.mount.source.as_path()).collect();
+    let stored = candidates.iter().filter(|candidate| rules.needs_directory(candidate));
+    rules.new_roots = stored.map(|candidate| candidate.project.mount.source.as_path()).collect();
     candidates.iter().map(|candidate| rules.treatment(candidate)).collect()
 }
 
@@ -78,67 +91,117 @@ struct Rules<'a> {
     stack: &'a StackSpec,
     candidates: &'a [Candidate],
     cluster: &'a Cluster,
-    is_sent_by_option: bool,
+    policy: Policy,
+    is_sendable: fn(&Path) -> bool,
     /// The sources of this checkout whose data is in another one.
     moved: BTreeMap<&'a Path, &'a Path>,
-    new_copies: BTreeSet<&'a Path>,
+    new_roots: BTreeSet<&'a Path>,
 }
 
 impl<'a> Rules<'a> {
     fn treatment(&self, candidate: &Candidate) -> Treatment {
-        let Candidate { project: project @ ProjectMount { mount, .. }, local, is_selected } = candidate;
-        let deployed = self.cluster.deployed_mount(mount);
-        if let Some(sent @ Mount::Sent { read_only, .. }) = deployed {
+        self.as_deployed(candidate)
+            .or_else(|| self.stored(candidate))
+            .or_else(|| self.sent(candidate))
+            .unwrap_or_else(|| self.bind(candidate))
+    }
+
+    fn as_deployed(&self, candidate: &Candidate) -> Option<Treatment> {
+        let Candidate { project: ProjectMount { mount, .. }, local, is_selected, .. } = candidate;
+        if let Some(sent @ Mount::Sent { read_only, .. }) = self.cluster.deployed_mount(mount) {
             match local {
-                _ if *is_selected => return Treatment::Send,
-                Local::Content | Local::Empty if mount.read_only => return Treatment::Send,
-                Local::Missing if mount.read_only && *read_only => return Treatment::KeepSent(sent.clone()),
+                _ if *is_selected => return Some(Treatment::Send),
+                Local::Content | Local::Empty if mount.read_only => return Some(Treatment::Send),
+                Local::Missing if mount.read_only && *read_only => return Some(Treatment::KeepSent(sent.clone())),
                 _ => {}
             }
         }
         if self.stays_bound(candidate) {
-            return if *is_selected { Treatment::Send } else { self.bind(candidate) };
+            return Some(if *is_selected { Treatment::Send } else { self.bind(candidate) });
         }
-        if let Some(source) = self.moved_source(mount).filter(|_| !self.uses_copy(mount)) {
-            return Treatment::Bind { source, is_tracked: self.is_tracked(mount), lacks_files: false };
+        let source = self.moved_source(mount).filter(|_| !self.is_stored_now(mount))?;
+        Some(Treatment::Bind { source, is_tracked: self.is_tracked(candidate), lacks_files: false })
+    }
+
+    fn stored(&self, candidate: &Candidate) -> Option<Treatment> {
+        let source = &candidate.project.mount.source;
+        let (root, inner) = match (self.root(candidate), self.inner_directories(candidate)) {
+            (Some(_), _) if candidate.local == Local::NeverSent => return Some(Treatment::Refuse),
+            (Some(root), _) if root != *source => (root, BTreeSet::new()),
+            (None, inner) if inner.is_empty() || self.any_has(source) => return None,
+            (_, inner) => (source.clone(), inner),
+        };
+        Some(Treatment::Store { root, inner })
+    }
+
+    /// The root of the existing or new stored directory that has the source.
+    fn root(&self, Candidate { project, .. }: &Candidate) -> Option<PathBuf> {
+        let mount = &project.mount;
+        let root = match self.cluster.stored_mount(&self.stack.name, project) {
+            Some(existing) => existing.root,
+            None => mount.source.ancestors().filter(|root| self.new_roots.contains(root)).last()?.to_owned(),
+        };
+        // A path inside a stored directory is separate if a node has data there.
+        let is_separate = root != mount.source && self.any_has(&mount.source) && !mount.read_only;
+        (!is_separate || self.is_stored_now(mount)).then_some(root)
+    }
+
+    /// The stored directories that the mount must show, as a backup of `./volumes` must show `./volumes/db`.
+    fn inner_directories(&self, Candidate { project, .. }: &Candidate) -> BTreeSet<PathBuf> {
+        let (mount, mut inner) = (&project.mount, BTreeSet::new());
+        // The project directory, or one above it, contains every source, and is not mounted for data.
+        if project.relative(&mount.source).file_name().is_none() {
+            return inner;
         }
-        let any_has = self.cluster.nodes.as_ref().is_some_and(|nodes| nodes.any_has(&mount.source));
-        let existing = mount.source.ancestors().find(|root| self.has_copy(&project.relative(root)));
-        let new = mount.source.ancestors().filter(|root| self.new_copies.contains(root)).last();
-        // A directory inside a copy is separate if a node has data there.
-        let is_separate = |root: &&Path| *root != mount.source && any_has && !mount.read_only && !self.uses_copy(mount);
-        if let Some(root) = existing.or(new).filter(|root| !is_separate(root)) {
-            return match local {
-                Local::NeverSent => Treatment::Refuse,
-                _ => Treatment::Copy { root: root.to_owned() },
-            };
+        for other in self.candidates.iter().filter(|other| other.is_directory && !other.project.mount.read_only) {
+            let source = &other.project.mount.source;
+            let Ok(path) = source.strip_prefix(&mount.source) else { continue };
+            let mut nested = mount.clone();
+            nested.target.push(path);
+            let is_deployed_without = self.cluster.deployed_mount(mount).is_some() && !self.is_stored_now(&nested);
+            let is_root = self.as_deployed(other).is_none() && self.root(other).as_ref() == Some(source);
+            if is_root && self.in_file(&nested).is_none() && !is_deployed_without {
+                inner.insert(path.to_owned());
+            }
         }
-        match local {
-            _ if *is_selected => Treatment::Send,
-            Local::Content | Local::NeverSent if mount.read_only && self.is_lacking(mount) => match (local, any_has) {
-                (Local::Content, false) => Treatment::Send,
-                (Local::Content, true) => Treatment::SendUnlessUnfit,
-                (_, false) => Treatment::Refuse,
-                (_, true) => self.bind(candidate),
-            },
-            _ => self.bind(candidate),
+        inner
+    }
+
+    fn sent(&self, candidate: &Candidate) -> Option<Treatment> {
+        let Candidate { project: ProjectMount { mount, .. }, local, is_selected, .. } = candidate;
+        if *is_selected {
+            return Some(Treatment::Send);
+        }
+        let nodes = self.cluster.nodes.as_ref().filter(|_| mount.read_only)?;
+        match (local, nodes.any_has(&mount.source)) {
+            (Local::NeverSent, false) => Some(Treatment::Refuse),
+            (Local::Content, false) => Some(Treatment::Send),
+            (Local::Content, true) if self.may_differ(mount, nodes) && (self.is_sendable)(&mount.source) => {
+                Some(Treatment::Send)
+            }
+            _ => None,
         }
     }
 
-    fn bind(&self, Candidate { project: ProjectMount { mount, .. }, local, .. }: &Candidate) -> Treatment {
-        let is_on_no_node = |nodes: &super::cluster::Nodes| !nodes.is_any_silent && !nodes.any_has(&mount.source);
-        let lacks_files = *local == Local::Content && self.cluster.nodes.as_ref().is_some_and(is_on_no_node);
-        Treatment::Bind { source: mount.source.clone(), is_tracked: self.is_tracked(mount), lacks_files }
+    fn bind(&self, candidate: &Candidate) -> Treatment {
+        let mount = &candidate.project.mount;
+        let is_on_no_node = match &self.cluster.nodes {
+            Some(nodes) => !nodes.is_any_silent && !nodes.any_has(&mount.source),
+            None => self.cluster.deployed_mount(mount).is_none(),
+        };
+        let lacks_files = candidate.local == Local::Content && is_on_no_node;
+        Treatment::Bind { source: mount.source.clone(), is_tracked: self.is_tracked(candidate), lacks_files }
     }
 
     /// The replicas that an earlier release spread over the nodes each have their own data.
-    fn is_tracked(&self, mount: &SentMount) -> bool {
+    fn is_tracked(&self, Candidate { project: ProjectMount { mount, .. }, is_outside, .. }: &Candidate) -> bool {
         let Some((deployed, source)) =
             self.cluster.deployed.get(&mount.service).zip(self.cluster.deployed_source(mount))
         else {
             return true;
         };
-        !deployed.task.writes_to(source) || deployed.is_single() || deployed.project_sources.contains_key(source)
+        deployed.project_sources.contains_key(source)
+            || !is_outside && (!deployed.task.writes_to(source) || deployed.is_single())
     }
 
     /// Whether the service has this bind mount now, or shares it with a service that writes to it.
@@ -147,7 +210,7 @@ impl<'a> Rules<'a> {
             || self.cluster.deployed.values().any(|spec| spec.task.writes_to(&mount.source));
         // On request, the files replace a directory that is certainly empty.
         let is_empty = self.cluster.nodes.as_ref().is_some_and(|it| !it.is_any_silent && !it.any_has(&mount.source));
-        is_bound && !self.uses_copy(mount) && !(self.is_sent_by_option && is_empty && *local == Local::Content)
+        is_bound && !self.is_stored_now(mount) && !(self.policy.send_files && is_empty && *local == Local::Content)
     }
 
     /// The source with the data, if the mount was deployed from another checkout.
@@ -177,25 +240,29 @@ impl<'a> Rules<'a> {
         Some(earlier.iter().chain(mount.source.strip_prefix(root).ok()?).collect())
     }
 
-    fn has_copy(&self, root: &Path) -> bool {
-        self.cluster.volumes.contains(&copies::volume_name(&self.stack.name, root))
-    }
-
-    fn uses_copy(&self, mount: &SentMount) -> bool {
+    fn is_stored_now(&self, mount: &SentMount) -> bool {
         self.cluster.deployed_image(mount).is_some()
     }
 
-    fn needs_copy(&self, candidate: &Candidate) -> bool {
-        let Candidate { project: ProjectMount { mount, has_key, .. }, local, is_selected } = candidate;
+    fn any_has(&self, source: &Path) -> bool {
+        self.cluster.nodes.as_ref().is_some_and(|nodes| nodes.any_has(source))
+    }
+
+    /// The mount that the file has at the same target.
+    fn in_file(&self, mount: &SentMount) -> Option<&Mount> {
+        self.stack.services.get(&mount.service)?.task.mounts.iter().find(|other| other.target() == mount.target)
+    }
+
+    fn needs_directory(&self, candidate: &Candidate) -> bool {
+        let Candidate { project: ProjectMount { mount, has_key, .. }, local, is_selected, .. } = candidate;
         let Some(nodes) = &self.cluster.nodes else { return false };
-        let is_sent = matches!(self.cluster.deployed_mount(mount), Some(Mount::Sent { .. }));
-        if mount.read_only
-            || !matches!(local, Local::Content | Local::NeverSent)
-            || *is_selected && (*has_key || is_sent)
-            || self.stays_bound(candidate)
-            || self.moved_source(mount).is_some()
-        {
+        if mount.read_only || *is_selected && *has_key || self.as_deployed(candidate).is_some() {
             return false;
+        }
+        if matches!(local, Local::Missing | Local::Empty) {
+            return !nodes.any_has(&mount.source)
+                && !nodes.eligible_see_checkout(mount).any(|sees| sees)
+                && !self.means_node_path(candidate);
         }
         let is_out_of_reach = match self.is_global(mount) {
             true => nodes.eligible_have(mount).any(|has| !has),
@@ -204,14 +271,32 @@ impl<'a> Rules<'a> {
         !nodes.any_has(&mount.source) || is_out_of_reach && !nodes.written.contains(&mount.source)
     }
 
-    /// Whether a node that the reader might run on lacks its files.
-    fn is_lacking(&self, mount: &SentMount) -> bool {
-        let Some(nodes) = &self.cluster.nodes else { return false };
-        let writers = self.candidates.iter().filter(|other| !other.project.mount.read_only && !other.is_selected);
-        let mut written = writers.map(|writer| &writer.project.mount.source);
-        let is_written = written.any(|source| mount.source.starts_with(source) || source.starts_with(&mount.source));
-        let follows_writer = is_written && !self.is_global(mount) && nodes.eligible_have(mount).any(|has| has);
-        !nodes.any_has(&mount.source) || !follows_writer && nodes.eligible_have(mount).any(|has| !has)
+    /// Whether a source without files is only useful as a path on the node.
+    fn means_node_path(&self, candidate: &Candidate) -> bool {
+        let mount = &candidate.project.mount;
+        let has_host_options = matches!(self.in_file(mount), Some(Mount::Bind { create_source, propagation, .. })
+            if *propagation != Propagation::default() || !create_source && candidate.local == Local::Missing);
+        let is_inside_bind_mount = self.candidates.iter().any(|outer| {
+            let SentMount { source, read_only, .. } = &outer.project.mount;
+            mount.source.starts_with(source) && (self.stays_bound(outer) || !read_only && self.any_has(source))
+        });
+        has_host_options || is_inside_bind_mount || candidate.is_outside || self.policy.is_experiment
+    }
+
+    /// Whether the reader might find other files on a node than those that it should read.
+    fn may_differ(&self, mount: &SentMount, nodes: &Nodes) -> bool {
+        let has_writer = self.candidates.iter().any(|other| {
+            let SentMount { source, read_only, .. } = &other.project.mount;
+            let overlaps = mount.source.starts_with(source) || source.starts_with(&mount.source);
+            overlaps && !read_only && !other.is_selected && self.root(other).is_none()
+        });
+        if has_writer && !self.is_global(mount) && nodes.eligible_have(mount).any(|has| has) {
+            false
+        } else if has_writer || nodes.written.contains(&mount.source) {
+            nodes.eligible_have(mount).any(|has| !has)
+        } else {
+            nodes.eligible_have(mount).chain(nodes.eligible_see_checkout(mount)).any(|has| !has)
+        }
     }
 
     fn is_global(&self, mount: &SentMount) -> bool {

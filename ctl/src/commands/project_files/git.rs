@@ -1,13 +1,32 @@
-//! Asks Git which files it ignores.
+//! Asks Git which files it ignores and tracks. All paths are relative to the source.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet, HashSet},
     ffi::OsStr,
     os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
 };
 
-use crate::git::{GitError, WorkTree, is_top_level};
+use roster_model::spec::sent_files::is_placeholder;
+use roster_project_files::listing::{Listing, join};
+
+use crate::{
+    error::Error,
+    git::{GitError, WorkTree, is_top_level},
+    render::table::clean,
+};
+
+/// The mode of a submodule in the output of `ls-files --stage`.
+const SUBMODULE: &[u8] = b"160000 ";
+
+pub(super) fn failure(source: &Path) -> impl Fn(GitError) -> Error {
+    move |error| {
+        let source = source.display();
+        Error::Refused(clean(&format!(
+            "cannot tell which files in {source} Git ignores, so nothing was changed: {error}"
+        )))
+    }
+}
 
 /// The ignored files and directories in `source` and its submodules, or `source` itself. Empty outside a work tree.
 pub(super) fn ignored(source: &Path) -> Result<BTreeSet<PathBuf>, GitError> {
@@ -16,28 +35,89 @@ pub(super) fn ignored(source: &Path) -> Result<BTreeSet<PathBuf>, GitError> {
         return Ok(BTreeSet::new());
     }
     let Some(work_tree) = WorkTree::find(source) else { return Ok(BTreeSet::new()) };
-    let mut paths = match list(&work_tree, source, &["--ignored", "--directory"]) {
-        Ok(paths) => paths,
-        // The listing fails below an ignored directory.
-        Err(_) if work_tree.query(source, &["check-ignore", "--quiet", "."]).is_ok() => {
-            return Ok([source.to_owned()].into());
+    let list = |options: &[&str]| {
+        work_tree.query(source, &[&["ls-files", "-z", "--others", "--exclude-standard"], options].concat())
+    };
+    let mut paths = match list(&["--ignored", "--directory"]) {
+        Ok(listed) => BTreeSet::from_iter(split(&listed).map(path)),
+        // The listing fails below an ignored directory, and in one that only a database's user may enter.
+        Err(error) => {
+            let itself = check_ignore(source, [(Path::new(""), true)]).unwrap_or_default();
+            return if itself.is_empty() { Err(error) } else { Ok(itself) };
         }
-        Err(error) => return Err(error),
     };
     // Git lists a submodule or a nested clone as one entry.
-    for entry in list(&work_tree, source, &["--cached"])? {
-        if entry != source && is_top_level(&entry) && !entry.is_symlink() {
-            paths.extend(ignored(&entry)?);
+    for line in split(&list(&["--stage"])?).filter(|line| line.starts_with(SUBMODULE) || line.ends_with(b"/")) {
+        let start = line.iter().position(|byte| *byte == b'\t').filter(|_| !line.ends_with(b"/"));
+        let entry = path(&line[start.map_or(0, |tab| tab + 1)..]);
+        let directory = join(source, &entry);
+        if directory != source && is_top_level(&directory) && !directory.is_symlink() {
+            paths.extend(ignored(&directory)?.iter().map(|inner| join(&entry, inner)));
         }
     }
     Ok(paths)
 }
 
-fn list(work_tree: &WorkTree, directory: &Path, options: &[&str]) -> Result<BTreeSet<PathBuf>, GitError> {
-    let listed =
-        work_tree.query(directory, &[&["ls-files", "-z", "--others", "--exclude-standard"], options].concat())?;
-    let names = listed.split(|byte| *byte == 0).filter(|name| !name.is_empty());
-    Ok(names.map(|name| directory.join(OsStr::from_bytes(name)).components().collect()).collect())
+/// Those of a stored directory's entries that Git would ignore in the checkout.
+pub(super) fn would_ignore(source: &Path, entries: &Listing) -> Result<BTreeSet<PathBuf>, GitError> {
+    check_ignore(source, entries.iter().map(|(path, entry)| (path.as_path(), entry.is_directory())))
+}
+
+/// Each entry is a path that need not exist, and whether it is a directory.
+fn check_ignore<'a>(
+    source: &Path,
+    entries: impl IntoIterator<Item = (&'a Path, bool)>,
+) -> Result<BTreeSet<PathBuf>, GitError> {
+    let source = source.canonicalize().unwrap_or_else(|_| source.to_owned());
+    // Git refuses paths in a submodule and behind a symlink, so each work tree is asked about its own.
+    let mut questions: BTreeMap<PathBuf, BTreeMap<Vec<u8>, &Path>> = BTreeMap::new();
+    for (entry, is_directory) in entries {
+        let full = join(&source, entry);
+        let full = full.ancestors().take(entry.iter().count()).filter(|path| path.is_symlink()).last().unwrap_or(&full);
+        let Some(work_tree) = full.parent().filter(|_| !is_top_level(full)).and_then(WorkTree::find) else { continue };
+        let Ok(inner) = full.strip_prefix(&work_tree.top) else { continue };
+        let suffix = if is_directory && full.symlink_metadata().is_err() { "/" } else { "" };
+        let question = [b"./", inner.as_os_str().as_bytes(), suffix.as_bytes()].concat();
+        questions.entry(work_tree.top).or_default().insert(question, entry);
+    }
+    let mut ignored = BTreeSet::new();
+    for (top, entries) in questions {
+        let Some(work_tree) = WorkTree::find(&top) else { continue };
+        let input = Vec::from_iter(entries.keys().flat_map(|name| name.iter().copied().chain([0])));
+        match work_tree.query_with_input(&top, &["check-ignore", "-z", "--stdin"], Some(&input)) {
+            Err(GitError::Failed { status, .. }) if status.code() == Some(1) => {}
+            listed => ignored.extend(split(&listed?).filter_map(|name| Some(entries.get(name)?.to_path_buf()))),
+        }
+    }
+    Ok(ignored)
+}
+
+/// The outermost directories of the listing in which Git tracks nothing but placeholders.
+pub(super) fn untracked_directories(source: &Path, listing: &Listing) -> Result<BTreeSet<PathBuf>, GitError> {
+    let Some(work_tree) = WorkTree::find(source).filter(|_| source.is_dir()) else { return Ok(BTreeSet::new()) };
+    let listed = work_tree.query(source, &["ls-files", "-z"])?;
+    // Before the first `git add`, code and data look alike.
+    if listed.is_empty() && work_tree.query(&work_tree.top, &["ls-files", "-z"])?.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let files = split(&listed).map(|name| Path::new(OsStr::from_bytes(name)));
+    let files = files.filter(|file| !file.file_name().is_some_and(is_placeholder));
+    let tracked: HashSet<&Path> = files.flat_map(|file| file.ancestors().skip(1)).collect();
+    let directories = listing.iter().filter(|(_, entry)| entry.is_directory()).map(|(path, _)| path.as_path());
+    let outermost = directories.filter(|path| {
+        !tracked.contains(path)
+            && path.parent().is_none_or(|parent| tracked.contains(parent))
+            && !is_top_level(&source.join(path))
+    });
+    Ok(outermost.map(Path::to_owned).collect())
+}
+
+fn split(output: &[u8]) -> impl Iterator<Item = &[u8]> {
+    output.split(|byte| *byte == 0).filter(|name| !name.is_empty())
+}
+
+fn path(name: &[u8]) -> PathBuf {
+    Path::new(OsStr::from_bytes(name)).iter().filter(|component| *component != ".").collect()
 }
 
 #[cfg(test)]
@@ -60,7 +140,8 @@ mod tests {
 
     #[track_caller]
     fn assert_ignored(top: &TempDir, source: &str, expected: &[&str]) {
-        let expected: BTreeSet<PathBuf> = expected.iter().map(|name| top.path().join(name)).collect();
+        let expected: BTreeSet<PathBuf> =
+            expected.iter().map(|name| Path::new(name).strip_prefix(source).unwrap().to_owned()).collect();
         assert_eq!(ignored(&top.path().join(source)).unwrap(), expected);
     }
 
@@ -93,6 +174,32 @@ mod tests {
         std::os::unix::fs::symlink("..", top.path().join("app/link")).unwrap();
         assert_ignored(&top, "app", &["app/lib/a.key", "app/lib/vendor/clone/b.key"]);
         assert_ignored(&top, "app/uninitialized", &[]);
+    }
+
+    #[test]
+    fn files_that_exist_only_on_a_node_are_judged_by_their_own_repository() {
+        let top = directory_with(&["app/lib/main", "app/tracked.log"]);
+        for (repository, rules) in [("", "*.log\ncache/\n/data\n"), ("app/lib", "*.key\n")] {
+            git::run(&top.path().join(repository), &["init"]).unwrap();
+            fs::write(top.path().join(repository).join(".gitignore"), rules).unwrap();
+        }
+        git::run(top.path(), &["add", "--force", "app/tracked.log"]).unwrap();
+        std::os::unix::fs::symlink("lib", top.path().join("app/link")).unwrap();
+        let names = ["cache", "a/b.log", "lib/a.key", "lib/a.log", "tracked.log", "link/a", ":new"];
+        let ignored = check_ignore(&top.path().join("app"), names.map(|name| (Path::new(name), name == "cache")));
+        assert_eq!(ignored.unwrap(), names[..3].iter().map(PathBuf::from).collect());
+        assert_eq!(check_ignore(&top.path().join("data"), [(Path::new("table"), false)]).unwrap().len(), 1);
+    }
+
+    #[test]
+    fn a_directory_with_only_a_tracked_placeholder_is_untracked() {
+        let top = directory_with(&["app/main", "app/utils", "app/db/.gitkeep", "app/db/base/table"]);
+        let source = top.path().join("app");
+        let listing = roster_project_files::tree::Tree::at(&source).unwrap().list().unwrap();
+        git::run(top.path(), &["init"]).unwrap();
+        assert!(untracked_directories(&source, &listing).unwrap().is_empty());
+        git::run(top.path(), &["add", "app/main", "app/db/.gitkeep"]).unwrap();
+        assert_eq!(untracked_directories(&source, &listing).unwrap(), [PathBuf::from("db")].into());
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! Makes a service that runs to completion run again when the project files in its bind mounts have changed. Sent and
-//! copied files need no help, because they are part of the task's spec.
+//! stored files need no help, because they are part of the task's spec.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -9,10 +9,11 @@ use roster_model::{
     id::ServiceName,
     spec::{Condition, RestartCondition},
 };
+use roster_project_files::{layer::Files, listing::content_digest};
 
 use super::{cluster::Cluster, git};
 use crate::{
-    commands::{image_archive::hex, sent_files},
+    commands::image_archive::hex,
     git::{GitError, WorkTree},
     render::notice,
 };
@@ -66,5 +67,5 @@ fn files_digest(source: &Path, is_writable: bool, is_shared: bool) -> Result<Opt
         return Ok(None);
     }
     let ignored = if is_shared || is_writable { git::ignored(source)? } else { BTreeSet::new() };
-    Ok(sent_files::digest(source, &ignored))
+    Ok(Files::find(source, &ignored).and_then(|files| files.list()).ok().as_ref().map(content_digest))
 }

@@ -21,7 +21,7 @@ where
     let mut loaded = roster_compose::load(&args.files, &args.reading.options())?;
     warn(&loaded.warnings);
     let mut client = connect().await?;
-    ProjectFiles::decide(&mut loaded, false, &client, options).await?;
+    ProjectFiles::decide(&mut loaded, Default::default(), &client, options).await?;
     // Unlike bind mounts, sent files do not pin a replica to a node.
     SentFiles::for_update(&loaded, &client).await?.pack(&mut loaded)?;
     // Where a replica can run does not depend on its image, so none is built.

@@ -88,11 +88,11 @@ fn an_unsendable_source_is_a_warning_unless_the_mount_has_the_key() {
         let loaded = project.load(&web(&format!("'{source}:/sent'")), true).unwrap();
         assert!(loaded.sent.is_empty());
         let path = quoted(source);
-        assert_eq!(messages(&loaded.warnings), [format!("{path} is not sent and stays a bind mount: {reason}")]);
+        assert_eq!(messages(&loaded.warnings), [format!("{path} is not sent: {reason}")]);
         let problems = project.load(&web(&explicit(source)), false).unwrap_err();
         assert_eq!(messages(&problems.found), [format!("{path} cannot be sent: {reason}")]);
     }
-    for source in ["../outside", "./link"] {
+    for source in ["../../../../../../../../../../etc", "./link"] {
         let loaded = project.load(&web(&format!("'{source}:/sent'")), true).unwrap();
         assert!(loaded.sent.is_empty() && loaded.warnings[0].message.ends_with("outside the project directory"));
     }
@@ -129,7 +129,7 @@ fn project_mounts_are_inside_the_directory_and_have_no_final_key() {
         let mounts = project.load(&text, false).unwrap().project_mounts;
         mounts.iter().map(|it| it.relative(&it.mount.source).display().to_string()).collect()
     };
-    assert_eq!(relative(), ["", "missing", "site"]);
+    assert_eq!(relative(), ["../outside", "", "missing", "site"]);
     fs::create_dir(project.0.path().join(".git")).unwrap();
     assert_eq!(relative(), ["../outside", "", "link", "missing", "site"]);
 }

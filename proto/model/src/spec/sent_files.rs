@@ -3,7 +3,7 @@
 //! A spec names the image by its ID, which no registry can resolve, and has no local path, so that applying the same
 //! files from another directory changes nothing.
 //!
-//! A writable source gets one copy instead, in a volume. The same images then keep that up to date: see [`VolumeFiles`].
+//! A writable source gets a stored directory in a volume instead. The same images keep that up to date: see [`VolumeFiles`].
 
 use std::{ffi::OsStr, path::Path};
 
@@ -19,8 +19,12 @@ pub const ENTRY: &str = "content";
 /// The start of the images' names. They need a name, because only named images are replicated.
 pub const NAME_PREFIX: &str = "roster-files:";
 
-/// The [fingerprint](symlink_fingerprint) of every directory.
-pub const DIRECTORY_FINGERPRINT: &str = "directory";
+/// The label of a volume that is a stored directory. It has the source, relative to the project directory.
+pub const SOURCE_LABEL: &str = "roster.source";
+/// The path of a stored directory in its volume. The agent keeps its records next to it.
+pub const STORED_ENTRY: &str = "files";
+/// The start of [`VolumeFiles::service`] for a one-off task with edited sources.
+pub const ONE_OFF_PREFIX: &str = "roster-run-";
 
 /// The project's files for one mount of a volume's subpath. The agent merges them into it before the container starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,9 +35,9 @@ pub struct VolumeFiles {
     pub service: ServiceName,
 }
 
-/// rctl and agents compare files by fingerprints. That of a regular file is its content's SHA-256, in hexadecimal.
-pub fn symlink_fingerprint(target: &Path) -> String {
-    format!("symlink {}", target.as_os_str().as_encoded_bytes().escape_ascii())
+/// Whether a file or directory of this name is excluded, because it usually contains credentials.
+pub fn is_never_sent(name: &OsStr) -> bool {
+    name == ".git" || name == ".env"
 }
 
 /// Whether a file of this name only keeps an otherwise empty directory in a repository.

@@ -151,7 +151,7 @@ impl TaskSpec {
         self.writable_sources().any(|writable| writable == source)
     }
 
-    /// The named volumes that hold copies of the project's files.
+    /// The named volumes that are the project's stored directories.
     pub fn project_volumes(&self) -> impl Iterator<Item = &VolumeName> {
         self.mounts.iter().filter_map(|mount| match mount {
             Mount::Volume { name, target, .. } if self.volume_files.contains_key(target) => name.as_ref(),

@@ -53,6 +53,7 @@ pub struct Source {
     pub was_mounted_writable: bool,
     /// It exists only because Roster has created sources inside it.
     pub is_parent_of_created: bool,
+    pub is_on_file_server: bool,
 }
 
 impl Volumes {
@@ -134,14 +135,14 @@ impl Volumes {
         let was_mounted_writable = self.writable_record(source).exists();
         // The field's type differs between architectures; the magic numbers have 32 bits.
         if NETWORK_FILE_SYSTEMS.contains(&(file_system as u32)) {
-            return Some(Source { was_mounted_writable, ..Source::default() });
+            return Some(Source { was_mounted_writable, is_on_file_server: true, ..Source::default() });
         }
         let is_no_content =
             |entry: io::Result<fs::DirEntry>| entry.is_ok_and(|entry| is_placeholder(&entry.file_name()));
         let is_empty = fs::read_dir(source).is_ok_and(|mut entries| entries.all(is_no_content));
         let is_created = self.record_of(source).exists();
         let is_parent_of_created = !is_created && self.is_created_tree(source);
-        Some(Source { is_empty, is_created, was_mounted_writable, is_parent_of_created })
+        Some(Source { is_empty, is_created, was_mounted_writable, is_parent_of_created, is_on_file_server: false })
     }
 
     /// Whether Roster has created the directory, as a source or as the parent of some.

@@ -4,7 +4,7 @@ use roster_compose::{Loaded, Options};
 use tempfile::TempDir;
 
 use super::{
-    super::{candidate, cluster::Nodes},
+    super::{candidate, mounts::volume_name},
     *,
 };
 
@@ -37,6 +37,11 @@ impl Case {
         self
     }
 
+    fn seen_by(mut self, nodes: &str) -> Self {
+        self.nodes().with_checkout = nodes.chars().map(String::from).collect();
+        self.on_nodes("conf", nodes).on_nodes("app", nodes)
+    }
+
     fn deployed(mut self, mounts: &[&str]) -> Self {
         self.cluster.deployed = self.load(mounts).stack.services;
         self
@@ -66,42 +71,64 @@ impl Case {
             }
             Treatment::Bind { lacks_files: true, .. } => "empty".to_owned(),
             Treatment::Bind { is_tracked, .. } => if is_tracked { "bind" } else { "untracked" }.to_owned(),
-            Treatment::Copy { root } => {
-                format!("copy({})", root.strip_prefix(self.directory.path()).unwrap().display())
+            Treatment::Store { root, inner } => {
+                let inner = String::from_iter(inner.iter().map(|path| format!("+{}", path.display())));
+                format!("store({}{inner})", root.strip_prefix(self.directory.path()).unwrap().display())
             }
             Treatment::KeepSent(_) => "KeepSent".to_owned(),
             other => format!("{other:?}"),
         };
-        Vec::from_iter(decide(&loaded.stack, &candidates, &self.cluster, self.send_files).into_iter().map(word))
-            .join(" ")
+        let policy = Policy { send_files: self.send_files, ..Policy::default() };
+        Vec::from_iter(
+            decide(&loaded.stack, &candidates, &self.cluster, policy, |path| !path.ends_with("static"))
+                .into_iter()
+                .map(word),
+        )
+        .join(" ")
     }
 }
 
 #[test]
-fn a_read_only_source_is_sent_if_an_eligible_node_lacks_it() {
+fn a_read_only_source_is_sent_unless_every_eligible_node_sees_the_checkout() {
     let mounts = ["./conf:/c:ro"];
     assert_eq!(Case::new().decide(&mounts), "Send");
-    assert_eq!(Case::new().on_nodes("conf", "a").decide(&mounts), "SendUnlessUnfit");
-    assert_eq!(Case::new().on_nodes("conf", "ab").decide(&mounts), "bind");
-    let mut constrained = Case::new().on_nodes("conf", "a");
+    assert_eq!(Case::new().seen_by("a").decide(&mounts), "Send");
+    assert_eq!(Case::new().seen_by("a").on_nodes("conf", "ab").decide(&mounts), "Send");
+    assert_eq!(Case::new().seen_by("ab").decide(&mounts), "bind");
+    assert_eq!(Case::new().on_nodes("app/static", "a").decide(&["./app/static:/too-large:ro"]), "bind");
+    let mut constrained = Case::new().seen_by("a");
     constrained.nodes().eligible.insert("s0".to_owned(), ["a".to_owned()].into());
     assert_eq!(constrained.decide(&mounts), "bind");
 }
 
 #[test]
-fn placeholders_are_not_content_and_credentials_are_not_sent() {
-    assert_eq!(Case::new().decide(&["./data:/d", "./data:/d:ro", "./missing:/m"]), "bind bind bind");
+fn an_empty_or_missing_source_is_stored_unless_a_node_sees_the_checkout_or_has_files() {
+    let mounts = ["./data:/d", "./data:/d:ro", "./missing:/m"];
+    assert_eq!(Case::new().decide(&mounts), "store(data) store(data) store(missing)");
+    assert_eq!(Case::new().seen_by("a").decide(&mounts), "bind bind bind");
+    assert_eq!(Case::new().deployed(&mounts).decide(&mounts), "bind bind bind");
+    assert_eq!(Case::new().on_nodes("data", "b").decide(&mounts), "bind bind store(missing)");
+    assert_eq!(Case::new().decide(&["./data:/d:ro", "./missing:/m:ro"]), "bind bind");
+}
+
+#[test]
+fn a_reader_above_a_stored_directory_mounts_that_too() {
+    assert_eq!(Case::new().decide(&["./all/db:/d", "./all:/b:ro", ".:/c:ro"]), "store(all/db) store(all+db) Send");
+}
+
+#[test]
+fn credentials_are_not_sent() {
     assert_eq!(Case::new().decide(&["./.env:/e:ro"]), "Refuse");
     assert_eq!(Case::new().decide(&["./.env:/e"]), "Refuse");
     assert_eq!(Case::new().on_nodes(".env", "a").decide(&["./.env:/e:ro"]), "bind");
 }
 
 #[test]
-fn a_writable_source_gets_one_copy_for_all_mounts_inside_it() {
+fn a_writable_source_gets_one_directory_for_all_mounts_inside_it() {
     let mounts = ["./app:/app", "./app/static:/www:ro", "./app/uploads:/uploads"];
-    assert_eq!(Case::new().decide(&mounts), "copy(app) copy(app) copy(app)");
-    assert_eq!(Case::new().with_option().decide(&mounts), "copy(app) copy(app) copy(app)");
-    assert_eq!(Case::new().on_nodes("app/uploads", "b").decide(&mounts), "copy(app) copy(app) bind");
+    assert_eq!(Case::new().decide(&mounts), "store(app) store(app) store(app)");
+    assert_eq!(Case::new().with_option().decide(&mounts), "store(app) store(app) store(app)");
+    assert_eq!(Case::new().on_nodes("app/uploads", "b").decide(&mounts), "store(app) store(app) bind");
     assert_eq!(Case::new().on_nodes("app", "a").on_nodes("app/static", "a").decide(&mounts), "bind bind bind");
 }
 
@@ -112,44 +139,44 @@ fn a_reader_of_a_directory_above_data_stays_with_that_data() {
 }
 
 #[test]
-fn a_global_service_gets_a_copy_on_each_node_unless_a_node_has_data() {
+fn a_global_service_gets_a_directory_on_each_node_unless_a_node_has_data() {
     let mounts = ["./app:/app deploy: {mode: global}"];
     let mut case = Case::new().on_nodes("app", "a");
-    assert_eq!(case.decide(&mounts), "copy(app)");
+    assert_eq!(case.decide(&mounts), "store(app)");
     let source = case.directory.path().join("app");
     case.nodes().written.insert(source);
     assert_eq!(case.decide(&mounts), "bind");
 }
 
 #[test]
-fn an_existing_copy_is_used_even_if_a_node_has_the_path() {
+fn an_existing_directory_is_used_even_if_a_node_has_the_path() {
     let mut case = Case::new().on_nodes("app", "ab");
-    case.cluster.volumes.insert(copies::volume_name(&"p".parse().unwrap(), "app".as_ref()));
-    assert_eq!(case.decide(&["./app:/app", "./app/static:/www:ro", ".:/all"]), "copy(app) copy(app) copy()");
+    case.cluster.volumes.insert(volume_name(&"p".parse().unwrap(), "app".as_ref()), Vec::new());
+    assert_eq!(case.decide(&["./app:/app", "./app/static:/www:ro", ".:/all"]), "store(app) store(app) store()");
     case.cluster.nodes = None;
-    assert_eq!(case.decide(&["./app:/app", "./conf:/c:ro"]), "copy(app) bind");
+    assert_eq!(case.decide(&["./app:/app", "./conf:/c:ro"]), "store(app) empty");
 }
 
 #[test]
 fn deployed_mounts_stay_until_the_option_replaces_an_empty_directory() {
     let mounts = ["./app:/app", "./conf:/c:ro"];
     assert_eq!(Case::new().deployed(&mounts).decide(&mounts), "empty empty");
-    assert_eq!(Case::new().deployed(&mounts).with_option().decide(&mounts), "copy(app) Send");
+    assert_eq!(Case::new().deployed(&mounts).with_option().decide(&mounts), "store(app) Send");
     assert_eq!(Case::new().deployed(&mounts).on_nodes("app", "a").on_nodes("conf", "a").decide(&mounts), "bind bind");
     let spread = ["./data:/d deploy: {replicas: 2}"];
     assert_eq!(Case::new().deployed(&spread).decide(&spread), "untracked");
 }
 
 #[test]
-fn a_deployed_copy_stays_next_to_a_bind_mount_of_its_source() {
+fn a_deployed_directory_stays_next_to_a_bind_mount_of_its_source() {
     let mut case = Case::new().on_nodes("app", "a").deployed(&["./app:/app", "./app:/app"]);
-    let volume = copies::volume_name(&"p".parse().unwrap(), "app".as_ref());
+    let volume = volume_name(&"p".parse().unwrap(), "app".as_ref());
     let (service, spec) = case.cluster.deployed.iter_mut().next().unwrap();
     spec.task.mounts = vec![Mount::volume(Some(volume.clone()), "/app".into())];
     let files = roster_model::spec::sent_files::VolumeFiles { image: "sha256:5".to_owned(), service: service.clone() };
     spec.task.volume_files.insert("/app".into(), files);
-    case.cluster.volumes.insert(volume);
-    assert_eq!(case.decide(&["./app:/app", "./app:/app"]), "copy(app) bind");
+    case.cluster.volumes.insert(volume, Vec::new());
+    assert_eq!(case.decide(&["./app:/app", "./app:/app"]), "store(app) bind");
 }
 
 #[test]
@@ -167,6 +194,9 @@ fn another_checkout_finds_the_same_data_unless_a_node_has_files_in_its_own() {
     let mounts = ["./data:/d", "./data/dumps:/in:ro"];
     assert_eq!(teammate().decide(&mounts), "/home/ann/shop/data /home/ann/shop/data/dumps");
     assert_eq!(teammate().on_nodes("data", "a").decide(&mounts), "bind bind");
-    assert_eq!(teammate().decide(&["./other:/d"]), "bind");
-    assert_eq!(Case::new().deployed(&["./old/data:/d"]).on_nodes("old/data", "a").decide(&["./data:/d"]), "bind");
+    assert_eq!(teammate().decide(&["./other:/d"]), "store(other)");
+    assert_eq!(
+        Case::new().deployed(&["./old/data:/d"]).on_nodes("old/data", "a").decide(&["./data:/d"]),
+        "store(data)"
+    );
 }

@@ -1,0 +1,66 @@
+//! What rctl remembers of a checkout, in the user's cache directory. Losing it only costs time, or causes a conflict.
+
+use std::{
+    collections::BTreeSet,
+    env, fs, io,
+    os::unix::ffi::OsStrExt,
+    path::{Path, PathBuf},
+};
+
+use roster_util::atomic::{self, Durability};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use super::mounts::StoredMount;
+use crate::commands::image_archive::hex;
+
+/// The last comparison of a source with a deployed image. It holds while the source's stamp is the same.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Comparison {
+    pub(super) ignored: BTreeSet<PathBuf>,
+    pub(super) stamp: String,
+    pub(super) source_digest: String,
+    pub(super) image: String,
+    pub(super) image_digest: String,
+}
+
+/// `None` if the user has no cache directory.
+#[derive(Debug)]
+pub(super) struct CacheFile(Option<PathBuf>);
+
+impl CacheFile {
+    /// Has a [`Comparison`].
+    pub(super) fn comparison(source: &Path) -> Self {
+        Self::new("comparison", source)
+    }
+
+    /// Has a [`roster_project_files::fetch::Fetched`], with paths relative to the directory's root.
+    pub(super) fn fetched(mount: &StoredMount) -> Self {
+        Self::new(mount.volume.as_str(), &mount.root)
+    }
+
+    fn new(prefix: &str, source: &Path) -> Self {
+        let configured = env::var_os("XDG_CACHE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+        let base = configured.or_else(|| Some(env::home_dir()?.join(".cache")));
+        let name = format!("{prefix}-{:.32}.json", hex(source.as_os_str().as_bytes()));
+        Self(base.map(|base| base.join("roster/project-files").join(name)))
+    }
+
+    /// The default if the file is missing or unreadable.
+    pub(super) fn read<T: DeserializeOwned + Default>(&self) -> T {
+        let bytes = self.0.as_ref().and_then(|path| fs::read(path).ok());
+        bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+    }
+
+    pub(super) fn write(&self, value: &impl Serialize) -> io::Result<()> {
+        let path = self.0.as_ref().ok_or_else(|| io::Error::other("neither XDG_CACHE_HOME nor HOME is set"))?;
+        path.parent().map(fs::create_dir_all).transpose()?;
+        atomic::write(path, &serde_json::to_vec(value)?, 0o600, Durability::ProcessCrash)
+    }
+}
+
+impl Comparison {
+    pub(super) fn save(&self, source: &Path) {
+        // Without a writable cache, the next command reads the files again.
+        _ = CacheFile::comparison(source).write(self);
+    }
+}

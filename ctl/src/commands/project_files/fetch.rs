@@ -1,0 +1,234 @@
+//! `fetch`: brings what containers wrote to stored directories into the checkout.
+
+use std::{
+    collections::BTreeSet,
+    env, io,
+    path::{Component, Path, PathBuf},
+};
+
+use roster_client::ConnectOptions;
+use roster_compose::Loaded;
+use roster_model::spec::{Mount, StackSpec, sent_files::is_never_sent};
+use roster_project_files::{
+    fetch::{Fetch, Fetched, OnConflict, is_in_repository, written_files},
+    listing::Listing,
+    merge::Action,
+    tree::Tree,
+};
+
+use super::{
+    cache::CacheFile,
+    cluster::Cluster,
+    git,
+    mounts::{StoredMount, names, shown},
+    node_files::NodeFiles,
+};
+use crate::{
+    cli,
+    commands::{project, write_out},
+    error::{Error, Outcome},
+    render::{counted, notice, table::clean},
+};
+
+/// What is to be fetched from one stored directory. All paths are relative to its root.
+#[derive(Debug)]
+pub(super) struct Selection {
+    /// A mount of the whole directory.
+    pub(super) root: StoredMount,
+    paths: BTreeSet<PathBuf>,
+    /// The user has named the paths, so Git's rules do not apply.
+    is_named: bool,
+    /// Only the container runtime has created these.
+    mount_points: BTreeSet<PathBuf>,
+}
+
+impl Selection {
+    /// `named` has absolute paths, or is empty for all that the mounts show.
+    pub(super) fn group(mounts: &[StoredMount], stack: &StackSpec, named: &[PathBuf]) -> Vec<Self> {
+        let mut all: Vec<Self> = Vec::new();
+        for mount in mounts {
+            let index = all.iter().position(|known| known.root.volume == mount.volume).unwrap_or_else(|| {
+                let (paths, mount_points) = Default::default();
+                all.push(Self { root: mount.whole_directory(), paths, is_named: !named.is_empty(), mount_points });
+                all.len() - 1
+            });
+            let (selection, inner) = (&mut all[index], mount.inner_path());
+            if named.is_empty() || named.iter().any(|path| mount.source().starts_with(path)) {
+                selection.paths.insert(inner.clone());
+            }
+            let inside = named.iter().filter(|path| path.starts_with(mount.source()));
+            selection.paths.extend(inside.filter_map(|path| path.strip_prefix(&mount.root).ok()).map(Path::to_owned));
+            let Some(task) = stack.services.get(&mount.project.mount.service).map(|spec| &spec.task) else { continue };
+            let targets =
+                task.mounts.iter().map(Mount::target).chain(task.files.iter().map(|file| file.target.as_path()));
+            let targets = targets.filter_map(|target| target.strip_prefix(&mount.project.mount.target).ok());
+            let is_source = |path: &PathBuf| mounts.iter().any(|other| other.source() == mount.root.join(path));
+            selection.mount_points.extend(targets.map(|path| inner.join(path)).filter(|path| !is_source(path)));
+        }
+        all.retain(|selection| !selection.paths.is_empty());
+        all
+    }
+
+    pub(super) async fn plan(&self, nodes: &NodeFiles, node: &str, on_conflict: OnConflict) -> Result<Fetch, Error> {
+        let remote = nodes.stored(&self.root, node);
+        let written = written_files(&remote, self.paths.clone(), |found| self.skipped(found)).await?;
+        let fetched = CacheFile::fetched(&self.root).read();
+        Ok(Fetch::plan(written, &self.checkout()?, &remote, &fetched, on_conflict).await?)
+    }
+
+    fn skipped(&self, found: &Listing) -> Result<BTreeSet<PathBuf>, Error> {
+        let source = self.root.source();
+        let mut skipped = match self.is_named {
+            true => BTreeSet::new(),
+            false => git::would_ignore(source, found).map_err(git::failure(source))?,
+        };
+        for (path, entry) in found {
+            let is_credential = path.file_name().is_some_and(is_never_sent) && !self.paths.contains(path);
+            if is_credential || !entry.is_directory() && self.mount_points.contains(path) {
+                skipped.insert(path.clone());
+            }
+        }
+        Ok(skipped)
+    }
+
+    fn checkout(&self) -> Result<Tree, Error> {
+        let source = self.root.source();
+        let in_project = PathBuf::from_iter(self.root.project.relative(source).iter().filter(|name| *name != ".."));
+        let tree = match source.ancestors().nth(in_project.iter().count()) {
+            _ if is_in_repository(&source.canonicalize().unwrap_or(in_project.clone())) => {
+                Err(io::Error::other("it is inside `.git`"))
+            }
+            Some(top) if !source.exists() => Tree::open(top, &in_project),
+            _ => Tree::at(source),
+        };
+        tree.map_err(|error| Error::io(format!("cannot fetch into {}", source.display()), error))
+    }
+}
+
+pub(in crate::commands) async fn run(args: cli::Fetch, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let loaded = project::load(&args.files, args.reading.options(), &args.targets)?;
+    let cluster = Cluster::read(&loaded, &roster_client::control(options).await?, options).await?;
+    let nodes = NodeFiles::connect(options).await?;
+    let on_conflict = match (args.overwrite, args.keep_local) {
+        (true, _) => OnConflict::Overwrite,
+        (_, true) => OnConflict::KeepLocal,
+        _ => OnConflict::Stop,
+    };
+    let (mut plans, mut conflicts) = (Vec::new(), BTreeSet::new());
+    for selection in select(&loaded, &cluster, &args.targets)? {
+        let (root, holders) = (&selection.root, &cluster.volumes[&selection.root.volume]);
+        let node = match (&holders[..], &args.node) {
+            ([], _) => continue,
+            ([node], _) | (_, Some(node)) => node.clone(),
+            (_, None) => {
+                let (source, holders) = (root.shown(""), holders.join(", "));
+                return Err(Error::Usage(format!("{holders} each have their own {source}: choose one with --node")));
+            }
+        };
+        match selection.plan(&nodes, &node, on_conflict).await {
+            Ok(plan) => {
+                conflicts.extend(plan.conflicts().map(|path| root.shown(path)));
+                plans.push((selection, node, plan));
+            }
+            Err(Error::NotFound(reason)) => notice::warn(&format!("{} is not fetched: {reason}", root.shown(""))),
+            Err(error) => return Err(Error::Refused(format!("cannot fetch {}: {error}", root.shown("")))),
+        }
+    }
+    if !conflicts.is_empty() {
+        return Err(conflict(conflicts, on_conflict));
+    }
+    plans.retain(|(_, _, plan)| !plan.actions.is_empty() || !plan.rejected.is_empty());
+    if plans.is_empty() {
+        write_out("Nothing to fetch. Files that Git ignores are fetched only if you name their path.\n")?;
+    }
+    for (selection, node, plan) in plans {
+        if !args.dry_run {
+            carry_out(&selection, &plan, &nodes, &node).await?;
+        }
+        let written =
+            plan.actions.iter().map(|(path, action)| (if *action == Action::Add { "add" } else { "change" }, path));
+        for (verb, path) in written.chain(plan.rejected.keys().map(|path| ("keep", path))) {
+            write_out(&format!("{verb} {}\n", clean(&selection.root.shown(path))))?;
+        }
+    }
+    Ok(Outcome::Done)
+}
+
+/// The first target is a service if the file has one of that name. The others are paths.
+fn select(loaded: &Loaded, cluster: &Cluster, targets: &[String]) -> Result<Vec<Selection>, Error> {
+    let stack = &loaded.stack;
+    let service = stack.services.keys().find(|name| targets.first().is_some_and(|first| first == name.as_str()));
+    let mut mounts = Vec::new();
+    for project in
+        loaded.project_mounts.iter().filter(|project| service.is_none_or(|name| project.mount.service == *name))
+    {
+        if cluster.deployed_source(&project.mount).is_none() {
+            mounts.extend(cluster.stored_mount(&stack.name, project));
+        } else if !project.mount.read_only
+            && cluster.nodes.iter().any(|nodes| nodes.with_other_files(&project.mount).next().is_some())
+        {
+            notice::note(&format!(
+                "{} is a path on a node, and not a stored directory: `rctl cp {}:{}/FILE .` reads a file from it",
+                shown(project, &project.mount.source),
+                project.mount.service,
+                project.mount.target.display()
+            ));
+        }
+    }
+    let mut named = Vec::new();
+    for target in targets.iter().skip(usize::from(service.is_some())) {
+        let path = absolute(target).map_err(|error| Error::io("cannot determine the working directory", error))?;
+        if !mounts.iter().any(|mount| path.starts_with(mount.source()) || mount.source().starts_with(&path)) {
+            let stored = names(mounts.iter().map(|mount| mount.shown("")));
+            return Err(Error::Usage(clean(&format!(
+                "{target} is neither a service of the Compose file nor a path in a stored directory: {}",
+                if stored.is_empty() { "none is stored".to_owned() } else { format!("those are {stored}") }
+            ))));
+        }
+        named.push(path);
+    }
+    Ok(Selection::group(&mounts, stack, &named))
+}
+
+/// Resolves `..` by name, as for the sources in a Compose file.
+fn absolute(path: &str) -> io::Result<PathBuf> {
+    let mut resolved = env::current_dir()?;
+    for component in Path::new(path).components() {
+        match component {
+            Component::CurDir => {}
+            Component::ParentDir => _ = resolved.pop(),
+            other => resolved.push(other),
+        }
+    }
+    Ok(resolved)
+}
+
+async fn carry_out(selection: &Selection, plan: &Fetch, nodes: &NodeFiles, node: &str) -> Result<(), Error> {
+    let cache = CacheFile::fetched(&selection.root);
+    let mut fetched: Fetched = cache.read();
+    let result = plan.carry_out(&selection.checkout()?, &nodes.stored(&selection.root, node), &mut fetched).await;
+    if let Err(error) = cache.write(&fetched) {
+        notice::warn(&format!(
+            "cannot remember the fetched versions, so the next apply may report conflicts: {error}. Set XDG_CACHE_HOME \
+             to a writable directory"
+        ));
+    }
+    Ok(result?)
+}
+
+fn conflict(files: BTreeSet<String>, on_conflict: OnConflict) -> Error {
+    let remedy = match on_conflict {
+        OnConflict::Stop => {
+            "--overwrite takes the container's versions, and --keep-local keeps yours for the next apply. Name paths to \
+             decide for each"
+        }
+        OnConflict::Overwrite | OnConflict::KeepLocal => {
+            "A directory, a symbolic link or another file of a local database is in the way: move that first"
+        }
+    };
+    Error::Refused(clean(&format!(
+        "{} changed both in this checkout and in a container, so nothing was fetched: {}. {remedy}",
+        counted(files.len(), "file"),
+        names(files)
+    )))
+}

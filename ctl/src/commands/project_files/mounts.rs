@@ -1,0 +1,117 @@
+//! The mounts of stored directories. Each directory is a named volume, into which the agent merges the checkout's files.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    os::unix::ffi::OsStrExt,
+    path::{Path, PathBuf},
+};
+
+use roster_compose::{Loaded, ProjectMount, SentMount};
+use roster_model::{
+    id::{StackName, VolumeName},
+    spec::{
+        Mount, VolumeSpec,
+        sent_files::{SOURCE_LABEL, STORED_ENTRY},
+    },
+};
+
+use crate::commands::image_archive::hex;
+
+/// Further names are only counted.
+const MAX_NAMES: usize = 5;
+
+#[derive(Clone, Debug)]
+pub(super) struct StoredMount {
+    pub(super) project: ProjectMount,
+    pub(super) volume: VolumeName,
+    /// The source for which the directory is stored. The mount's own may be inside it.
+    pub(super) root: PathBuf,
+    /// Where other stored directories are mounted inside this mount.
+    pub(super) mount_points: BTreeSet<PathBuf>,
+}
+
+/// `root` is relative to the project directory, so that every checkout gives the same name.
+pub(super) fn volume_name(stack: &StackName, root: &Path) -> VolumeName {
+    let readable = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
+    let name: String = root.to_string_lossy().chars().map(readable).take(40).collect();
+    let name = Some(name.trim_start_matches('-')).filter(|name| !name.is_empty()).unwrap_or("project");
+    let hash = hex(root.as_os_str().as_bytes());
+    VolumeName::new(format!("{stack}_{name}-{hash:.8}")).expect("a stack's name is short, and the rest is ASCII")
+}
+
+impl StoredMount {
+    pub(super) fn new(stack: &StackName, project: &ProjectMount, root: &Path) -> Self {
+        let volume = volume_name(stack, &project.relative(root));
+        Self { project: project.clone(), volume, root: root.to_owned(), mount_points: BTreeSet::new() }
+    }
+
+    /// The mount of the innermost existing directory that contains the source.
+    pub(super) fn find(
+        stack: &StackName,
+        project: &ProjectMount,
+        exists: impl Fn(&VolumeName) -> bool,
+    ) -> Option<Self> {
+        project.mount.source.ancestors().map(|root| Self::new(stack, project, root)).find(|mount| exists(&mount.volume))
+    }
+
+    pub(super) fn source(&self) -> &Path {
+        &self.project.mount.source
+    }
+
+    pub(super) fn mount(&self) -> Mount {
+        let SentMount { target, read_only, .. } = &self.project.mount;
+        Mount::Volume {
+            name: Some(self.volume.clone()),
+            target: target.clone(),
+            read_only: *read_only,
+            no_copy: false,
+            subpath: Some(self.subpath()),
+            labels: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn volume_spec(&self) -> VolumeSpec {
+        let labels = [(SOURCE_LABEL.to_owned(), shown(&self.project, &self.root))].into();
+        VolumeSpec { labels, ..VolumeSpec::default() }
+    }
+
+    pub(super) fn subpath(&self) -> PathBuf {
+        Path::new(STORED_ENTRY).iter().chain(&self.inner_path()).collect()
+    }
+
+    /// The source's path below the root.
+    pub(super) fn inner_path(&self) -> PathBuf {
+        self.source().iter().skip(self.root.iter().count()).collect()
+    }
+
+    pub(super) fn whole_directory(&self) -> Self {
+        let mut whole = self.clone();
+        whole.project.mount.source.clone_from(&self.root);
+        whole
+    }
+
+    /// A path below the source, as a Compose file would have it.
+    pub(super) fn shown(&self, path: impl AsRef<Path>) -> String {
+        shown(&self.project, &self.source().join(path))
+    }
+}
+
+/// An absolute path as a Compose file would have it.
+pub(super) fn shown(project: &ProjectMount, path: &Path) -> String {
+    let relative = project.relative(path);
+    format!("{}{}", if relative.starts_with("..") { "" } else { "./" }, relative.display())
+}
+
+/// Only these sources leave out what Git ignores. One that is only read gets all its files.
+pub(super) fn writable_sources(loaded: &Loaded) -> BTreeSet<PathBuf> {
+    let mounts = loaded.project_mounts.iter().map(|project| &project.mount);
+    mounts.filter(|mount| !mount.read_only).map(|mount| mount.source.clone()).collect()
+}
+
+/// The first few names, for a message.
+pub(super) fn names(names: impl IntoIterator<Item = String>) -> String {
+    let names = BTreeSet::from_iter(names);
+    let more = names.len().saturating_sub(MAX_NAMES);
+    let listed = Vec::from_iter(names.into_iter().take(MAX_NAMES)).join(", ");
+    if more > 0 { format!("{listed} and {more} more") } else { listed }
+}

@@ -1,0 +1,249 @@
+//! Packs the source of a stored directory, and finds out what an apply would change in it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsStr,
+    os::unix::ffi::{OsStrExt, OsStringExt},
+    path::{Path, PathBuf},
+};
+
+use roster_compose::{SentMount, has_content};
+use roster_model::spec::{Mount, StackSpec, sent_files::VolumeFiles};
+use roster_project_files::{
+    Error as FilesError,
+    fetch::Fetched,
+    layer::{Files, Layer},
+    listing::{self, content_digest, join},
+    merge::{Action, Actions},
+    preview::{Checkout, Preview},
+};
+use roster_proto::wire;
+use tonic::Code;
+
+use super::{
+    cache::{CacheFile, Comparison},
+    cluster::Cluster,
+    consent::Consent,
+    git,
+    mounts::StoredMount,
+    node_files::{NodeFiles, has_code, optional},
+};
+use crate::{
+    commands::sent_files::{Image, SentFiles},
+    error::Error,
+    git::WorkTree,
+    render::{notice, table::clean},
+};
+
+/// Keeps a request far below the limit for gRPC messages.
+const FILES_PER_CHECK: usize = 2000;
+
+/// One source, with its mounts in the services that are applied.
+#[derive(Debug)]
+pub(super) struct Update {
+    /// Never empty.
+    pub(super) mounts: Vec<StoredMount>,
+    /// The volume does not exist yet.
+    pub(super) is_new: bool,
+    /// A service gets other files than it has.
+    pub(super) is_changed: bool,
+    /// Relative to the source.
+    pub(super) ignored: BTreeSet<PathBuf>,
+    /// The source has files, but Git ignores them all.
+    pub(super) is_ignored: bool,
+    /// The source is empty, so the files that were sent earlier stay.
+    pub(super) keeps_earlier_files: bool,
+    /// By node. A global service has a directory on each.
+    pub(super) previews: BTreeMap<String, Preview>,
+}
+
+/// What the updates of one apply share.
+pub(super) struct Packer<'a> {
+    pub(super) stack: &'a mut StackSpec,
+    pub(super) sent: &'a mut SentFiles,
+    pub(super) cluster: &'a Cluster,
+    pub(super) nodes: &'a NodeFiles,
+    pub(super) consent: Consent,
+}
+
+impl Packer<'_> {
+    /// Gives each of the mounts, which have one source, its image.
+    pub(super) async fn pack(&mut self, mounts: Vec<StoredMount>, is_writable: bool) -> Result<Update, Error> {
+        let first = mounts[0].clone();
+        let source = first.source();
+        let ignored = if is_writable { git::ignored(source).map_err(git::failure(source))? } else { BTreeSet::new() };
+        let mount_points = BTreeSet::from_iter(mounts.iter().flat_map(|mount| mount.mount_points.clone()));
+        let left_out = &ignored | &mount_points;
+        let files = Files::find(source, &left_out)?;
+        let layer = files.pack(None, &mount_points)?;
+        let is_empty = !listing::has_content(&layer.listing);
+        let mut update = Update {
+            mounts,
+            is_new: !self.cluster.volumes.contains_key(&first.volume),
+            is_changed: false,
+            is_ignored: is_empty && !ignored.is_empty() && has_content(source).unwrap_or(source.exists()),
+            ignored,
+            keeps_earlier_files: false,
+            previews: BTreeMap::new(),
+        };
+        if update.is_new && is_writable && source == first.root {
+            self.confirm_new(&first, is_empty)?;
+        }
+        let image = Image::new(source, &layer, None)?;
+        let ids = self.choose_images(&mut update, &image.id, &layer).await;
+        self.compare(&mut update, &layer, &left_out).await?;
+        let digest = content_digest(&layer.listing);
+        let mut comparison = Comparison { ignored: left_out, stamp: files.stamp(), ..Comparison::default() };
+        (comparison.source_digest, comparison.image_digest) = (digest.clone(), digest);
+        for (mount, mut id) in update.mounts.iter().zip(ids) {
+            let SentMount { service, target, .. } = &mount.project.mount;
+            // After `run --build` or another service's undo, the directory has other files than the service's image. A
+            // service merges each image only once, so it needs the same files under a new ID.
+            let has_drifted = |preview: &Preview| {
+                preview.changes_content() && preview.merged_images.get(service.as_str()) == Some(&id)
+            };
+            if !is_empty && update.previews.values().any(has_drifted) {
+                id = self.sent.add(Image::new(source, &layer, Some(&id))?);
+                update.is_changed = true;
+            } else if id == image.id {
+                self.sent.add(image.clone());
+            }
+            comparison.image.clone_from(&id);
+            if let Some(spec) = self.stack.services.get_mut(service) {
+                spec.task.volume_files.insert(target.clone(), VolumeFiles { image: id, service: service.clone() });
+            }
+        }
+        if !is_empty {
+            comparison.save(source);
+        }
+        Ok(update)
+    }
+
+    fn confirm_new(&self, mount: &StoredMount, is_empty: bool) -> Result<(), Error> {
+        let doubt = if self.cluster.nodes.as_ref().is_some_and(|nodes| nodes.is_any_silent) {
+            "a node that does not respond may have data there"
+        } else if !is_empty && WorkTree::find(mount.source()).is_none() && !mount.project.has_key {
+            "it is not in a Git work tree, which would tell source files from local data"
+        } else {
+            return Ok(());
+        };
+        let reason =
+            format!("{} is mounted writable and must be stored on a node, but {doubt}", mount.source().display());
+        if is_empty {
+            notice::warn(&format!("{reason}. It starts empty; `x-send: false` on the mount uses the path on a node"));
+        } else if self.consent == Consent::NotNeeded {
+            notice::note(&format!(
+                "{reason}: `rctl apply` asks before it sends all of it, unless you pass --send-files"
+            ));
+        } else if !self.consent.is_given(&format!("{reason}. Send all of it to a node?"))? {
+            return Err(Error::Refused(clean(&format!(
+                "{reason}. Nothing was changed. `rctl apply --send-files` sends all of it to one node; with \
+                 `x-send: false` on the mount, the container starts without these files"
+            ))));
+        }
+        Ok(())
+    }
+
+    /// For each mount, its deployed image if that has the same files, perhaps with other owners, and else `packed`.
+    async fn choose_images(&self, update: &mut Update, packed: &str, layer: &Layer) -> Vec<String> {
+        let (mut ids, mut listings) = (Vec::new(), BTreeMap::new());
+        for mount in &update.mounts {
+            let is_same_mount = self.cluster.deployed_mount(&mount.project.mount).is_some_and(|deployed| {
+                matches!(deployed, Mount::Volume { name: Some(name), subpath: Some(subpath), .. }
+                    if *name == mount.volume && *subpath == mount.subpath())
+            });
+            let mut kept = self.cluster.deployed_image(&mount.project.mount).filter(|_| is_same_mount);
+            if let Some(deployed) = kept.filter(|deployed| *deployed != packed) {
+                if !listings.contains_key(deployed) {
+                    listings.insert(deployed, self.nodes.list_image(deployed).await);
+                }
+                // Another checkout lacks the data that the directory began with, which is no reason to delete it.
+                let (listed, is_empty) = (listings[deployed].as_ref(), !listing::has_content(&layer.listing));
+                let lacks_data = is_empty && listed.is_none_or(listing::has_content);
+                update.keeps_earlier_files |= lacks_data && listed.is_some();
+                kept = kept.filter(|_| lacks_data || !mount.source().exists() || listed == Some(&layer.listing));
+            }
+            update.is_changed |= kept.is_none();
+            ids.push(kept.unwrap_or(packed).to_owned());
+        }
+        ids
+    }
+
+    async fn compare(&self, update: &mut Update, layer: &Layer, ignored: &BTreeSet<PathBuf>) -> Result<(), Error> {
+        let (mount, listing) = (&update.mounts[0], &layer.listing);
+        let (source, has_files) = (mount.source(), listing::has_content(listing));
+        let untracked = match update.is_changed && !update.is_new && has_files {
+            true => git::untracked_directories(source, listing).map_err(git::failure(source))?,
+            false => BTreeSet::new(),
+        };
+        let fetched = CacheFile::fetched(mount).read::<Fetched>().inside(&mount.inner_path());
+        let checkout = Checkout { listing, ignored, untracked: &untracked, fetched: &fetched };
+        for node in self.cluster.volumes.get(&mount.volume).into_iter().flatten() {
+            let remote = self.nodes.stored(mount, node);
+            let (preview, is_needed) = (Preview::new(&checkout, &remote), update.is_changed && has_files);
+            let preview = match if is_needed { preview.await } else { optional(preview).await } {
+                Err(error) if is_needed && has_code(&error, &[Code::Unimplemented]) => self.check(mount, layer).await,
+                preview => preview,
+            };
+            match preview {
+                Ok(preview) => _ = update.previews.insert(node.clone(), preview),
+                // No container has started yet, or the user is a viewer, who cannot apply the plan.
+                Err(error) if !is_needed || has_code(&error, &[Code::NotFound, Code::PermissionDenied]) => {}
+                Err(error) => {
+                    return Err(Error::Refused(format!(
+                        "{} has changed, but cannot be compared with its stored directory in volume {}: {error}",
+                        source.display(),
+                        mount.volume
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// An earlier release can only report the conflicts.
+    async fn check(&self, mount: &StoredMount, layer: &Layer) -> Result<Preview, FilesError> {
+        let (subpath, mut preview) = (mount.subpath(), Preview::default());
+        let files = Vec::from_iter(layer.listing.iter().map(|(path, entry)| wire::check_files_request::File {
+            path: join(&subpath, path).into_os_string().into_vec().into(),
+            fingerprint: entry.fingerprint.clone(),
+        }));
+        for files in files.chunks(FILES_PER_CHECK) {
+            let request = wire::CheckFilesRequest { volume: mount.volume.to_string(), files: files.to_vec() };
+            for path in self.nodes.0.clone().check_files(request).await?.into_inner().paths {
+                let inner = Path::new(OsStr::from_bytes(&path)).strip_prefix(&subpath).ok();
+                preview.actions.extend(inner.map(|path| (path.to_owned(), Action::Conflict)));
+            }
+        }
+        Ok(preview)
+    }
+}
+
+impl Update {
+    pub(super) fn mount(&self) -> &StoredMount {
+        &self.mounts[0]
+    }
+
+    /// What the apply does to the files. A conflict on any node counts.
+    pub(super) fn actions(&self) -> Actions {
+        let previews = || self.previews.values().filter(|_| self.is_changed);
+        let mut actions = Actions::from_iter(previews().flat_map(|preview| preview.actions.clone()));
+        actions.extend(previews().flat_map(Preview::conflicts).map(|path| (path.clone(), Action::Conflict)));
+        actions
+    }
+
+    /// Tells the nodes which files the coming merge must not delete, and which versions this checkout has fetched.
+    pub(super) async fn prepare_merge(&self, nodes: &NodeFiles) -> Result<(), Error> {
+        for (node, preview) in
+            self.previews.iter().filter(|(_, preview)| self.is_changed && !preview.to_keep.is_empty())
+        {
+            nodes.stored(self.mount(), node).keep(&preview.to_keep).await?;
+            let cache = CacheFile::fetched(self.mount());
+            let mut fetched: Fetched = cache.read();
+            if fetched.remove(&self.mount().inner_path(), &preview.to_keep) {
+                cache.write(&fetched).map_err(|error| Error::io("cannot update the list of fetched files", error))?;
+            }
+        }
+        Ok(())
+    }
+}

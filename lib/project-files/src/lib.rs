@@ -1,0 +1,29 @@
+//! A project's mount has the checkout's files, plus what containers wrote. This crate is that model, for rctl and agents.
+//!
+//! - [`listing`] describes files, and [`merge`] decides what becomes of each. Both are pure.
+//! - On a node, `stored` merges an image into a stored directory, and `serve` responds to rctl's requests.
+//! - In rctl, [`layer`] packs a checkout, [`preview`] predicts the node's merge, and [`fetch`] merges in the other
+//!   direction. Both reach the node through [`remote`].
+//!
+//! Guarantees: a merge overwrites or deletes only content that its source has had. No symlink in its target is followed.
+
+mod error;
+pub mod fetch;
+pub mod identity;
+pub mod layer;
+pub mod listing;
+#[cfg(target_os = "linux")]
+mod manifest;
+pub mod merge;
+mod messages;
+pub mod preview;
+pub mod remote;
+#[cfg(target_os = "linux")]
+pub mod serve;
+#[cfg(target_os = "linux")]
+pub mod stored;
+#[cfg(all(test, target_os = "linux"))]
+mod tests;
+pub mod tree;
+
+pub use self::error::Error;

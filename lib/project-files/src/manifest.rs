@@ -1,0 +1,115 @@
+//! The records of a stored directory. They are in the volume, so that moves and exports include them.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    ffi::OsString,
+    fs, io,
+    os::unix::ffi::OsStringExt,
+    path::{Path, PathBuf},
+};
+
+use nix::sys::stat::FileStat;
+use roster_util::atomic::{self, Durability};
+use serde::{Deserialize, Serialize};
+
+use crate::listing::{Entry, Record, Records, key};
+
+pub const FILE: &str = "sent.json";
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    /// By the [`key`] of the path in the volume.
+    files: HashMap<String, MergedFile>,
+    /// The image that each service last merged, by service and subpath.
+    pub(crate) images: BTreeMap<String, String>,
+    /// Set while files are being written.
+    #[serde(default)]
+    pub(crate) is_merging: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct MergedFile {
+    fingerprint: String,
+    /// Release 0.5.0 reads and writes only this part of the mode.
+    is_executable: bool,
+    mode: Option<u32>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_kept: bool,
+    /// The number of components in the subpath of the outermost mount that has provided the file.
+    pub(crate) depth: Option<usize>,
+    /// While the file has this size and modification time, a scan does not read it.
+    pub(crate) stamp: Option<Stamp>,
+}
+
+pub(crate) type Stamp = (i64, i64, i64);
+
+pub(crate) fn stamp(stat: &FileStat) -> Stamp {
+    (stat.st_size, stat.st_mtime, stat.st_mtime_nsec)
+}
+
+impl MergedFile {
+    pub(crate) fn entry(&self) -> Entry {
+        let mut entry = Entry { fingerprint: self.fingerprint.clone(), mode: 0o644 };
+        if let Some(mode) = self.mode {
+            entry.mode = mode;
+        } else if entry.is_symlink() {
+            entry.mode = 0o777;
+        } else if self.is_executable || entry.is_directory() {
+            entry.mode = 0o755;
+        }
+        entry
+    }
+}
+
+impl Manifest {
+    pub(crate) fn read(volume: &Path) -> io::Result<Self> {
+        match fs::read_to_string(volume.join(FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
+            text => Ok(serde_json::from_str(&text?)?),
+        }
+    }
+
+    pub(crate) fn write(&self, volume: &Path) -> io::Result<()> {
+        atomic::write(&volume.join(FILE), &serde_json::to_vec(self)?, 0o600, Durability::PowerCut)
+    }
+
+    pub(crate) fn get(&self, path: &Path) -> Option<&MergedFile> {
+        self.files.get(&key(path))
+    }
+
+    pub(crate) fn get_mut(&mut self, path: &Path) -> Option<&mut MergedFile> {
+        self.files.get_mut(&key(path))
+    }
+
+    pub(crate) fn insert(&mut self, path: &Path, entry: &Entry, is_kept: bool) {
+        let is_executable = !entry.is_directory() && !entry.is_symlink() && entry.mode & 0o100 != 0;
+        let (fingerprint, mode) = (entry.fingerprint.clone(), Some(entry.mode));
+        let depth = self.get(path).and_then(|file| file.depth);
+        self.files.insert(key(path), MergedFile { fingerprint, is_executable, mode, is_kept, depth, stamp: None });
+    }
+
+    pub(crate) fn remove(&mut self, path: &Path) {
+        self.files.remove(&key(path));
+    }
+
+    /// The subpaths that services have mounted.
+    pub(crate) fn mounts(&self) -> impl Iterator<Item = &Path> {
+        self.images.keys().filter_map(|key| Some(Path::new(key.split_once(' ')?.1)))
+    }
+
+    /// The records as the mount of `subpath` sees them.
+    pub(crate) fn records(&self, subpath: &Path) -> io::Result<Records> {
+        let (own_depth, mut records) = (subpath.iter().count(), Vec::new());
+        let nested = Vec::from_iter(self.mounts().filter(|mount| mount.iter().count() > own_depth));
+        for (key, file) in &self.files {
+            let path = PathBuf::from(OsString::from_vec(hex::decode(key).map_err(io::Error::other)?));
+            let Ok(inner) = path.strip_prefix(subpath) else { continue };
+            let is_of_nested_mount = match file.depth {
+                Some(depth) => depth > own_depth,
+                None => nested.iter().any(|mount| path.starts_with(mount)),
+            };
+            records.push((inner.to_owned(), Record { entry: file.entry(), is_kept: file.is_kept, is_of_nested_mount }));
+        }
+        Ok(records.into_iter().collect())
+    }
+}

@@ -1,0 +1,117 @@
+//! Files on a node: a mount of a stored directory, an image of sent files, or the source of a bind mount.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Debug,
+    io::Write,
+    path::{Path, PathBuf},
+};
+
+use futures::{TryStreamExt, stream::LocalBoxStream};
+use roster_proto::wire::{ProjectFile, ProjectFilesRequest, ProjectFilesResponse, project_files_request::Operation};
+use tonic::Status;
+
+use crate::{
+    error::Error,
+    listing::{Entry, Listing, Record, Records},
+    messages::{FILES_PER_MESSAGE, decode, decode_all, encode, encode_path},
+};
+
+pub type Responses = LocalBoxStream<'static, Result<ProjectFilesResponse, Status>>;
+
+/// Carries out `Volumes.ProjectFiles`.
+pub trait Channel: Debug {
+    fn call(&self, request: ProjectFilesRequest) -> Responses;
+}
+
+#[derive(Debug)]
+pub struct Remote<'a> {
+    pub channel: &'a dyn Channel,
+    /// The fields that all requests have in common.
+    pub location: ProjectFilesRequest,
+}
+
+impl Remote<'_> {
+    fn call(&self, operation: Operation, files: Vec<ProjectFile>) -> Responses {
+        self.channel.call(ProjectFilesRequest { operation: operation.into(), files, ..self.location.clone() })
+    }
+
+    async fn collect(&self, operation: Operation, files: Vec<ProjectFile>) -> Result<ProjectFilesResponse, Error> {
+        let (mut responses, mut all) = (self.call(operation, files), ProjectFilesResponse::default());
+        while let Some(response) = responses.try_next().await? {
+            all.files.extend(response.files);
+            all.merged_images.extend(response.merged_images);
+            all.is_as_sent |= response.is_as_sent;
+        }
+        Ok(all)
+    }
+
+    async fn in_batches(&self, operation: Operation, files: Vec<ProjectFile>) -> Result<Listing, Error> {
+        let mut found = Vec::new();
+        for batch in files.chunks(FILES_PER_MESSAGE) {
+            found.extend(self.collect(operation, batch.to_vec()).await?.files);
+        }
+        Ok(decode_all(found)?)
+    }
+
+    async fn for_paths(&self, operation: Operation, paths: &BTreeSet<PathBuf>) -> Result<Listing, Error> {
+        self.in_batches(operation, paths.iter().map(|path| encode_path(path)).collect()).await
+    }
+
+    /// All files of an image.
+    pub async fn list(&self) -> Result<Listing, Error> {
+        Ok(decode_all(self.collect(Operation::List, Vec::new()).await?.files)?)
+    }
+
+    /// A stored directory's records, and the image that each service last merged.
+    pub(crate) async fn records(&self) -> Result<(Records, BTreeMap<String, String>), Error> {
+        let response = self.collect(Operation::List, Vec::new()).await?;
+        Ok((decode_records(response.files)?, response.merged_images))
+    }
+
+    /// The paths as they were last merged.
+    pub(crate) async fn recorded(&self, paths: &BTreeSet<PathBuf>) -> Result<Listing, Error> {
+        self.for_paths(Operation::Recorded, paths).await
+    }
+
+    /// The paths as they are now.
+    pub async fn inspect(&self, paths: &BTreeSet<PathBuf>) -> Result<Listing, Error> {
+        self.for_paths(Operation::Inspect, paths).await
+    }
+
+    /// What containers have written at and below the paths, without the contents of new directories.
+    pub(crate) async fn scan(&self, paths: &BTreeSet<PathBuf>) -> Result<Listing, Error> {
+        self.for_paths(Operation::Scan, paths).await
+    }
+
+    pub async fn is_as_sent(&self) -> Result<bool, Error> {
+        Ok(self.collect(Operation::Verify, Vec::new()).await?.is_as_sent)
+    }
+
+    /// Makes these versions the base of the next merge, which then does not delete them.
+    pub async fn keep(&self, files: &Listing) -> Result<(), Error> {
+        self.in_batches(Operation::Keep, files.iter().map(|(path, entry)| encode(path, entry)).collect())
+            .await
+            .map(drop)
+    }
+
+    /// Writes a file's content or a symlink's target. `None` if it no longer exists.
+    pub(crate) async fn read(&self, path: &Path, to: &mut impl Write) -> Result<Option<Entry>, Error> {
+        let (mut responses, mut found) = (self.call(Operation::Read, vec![encode_path(path)]), Listing::new());
+        while let Some(response) = responses.try_next().await? {
+            to.write_all(&response.data)?;
+            found.extend(decode_all(response.files)?);
+        }
+        Ok(found.remove(path))
+    }
+}
+
+fn decode_records(files: Vec<ProjectFile>) -> Result<Records, Error> {
+    let mut records = Vec::new();
+    for file in files {
+        let ProjectFile { is_kept, is_of_nested_mount, .. } = file;
+        let (path, entry) = decode(file)?;
+        records.push((path, Record { entry, is_kept, is_of_nested_mount }));
+    }
+    Ok(records.into_iter().collect())
+}

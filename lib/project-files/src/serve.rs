@@ -1,0 +1,105 @@
+//! A node's responses to the requests of [`crate::remote`]. All functions block on disk I/O.
+
+use std::{
+    collections::BTreeSet,
+    io::{self, Read},
+    path::{Path, PathBuf},
+};
+
+use nix::fcntl::OFlag;
+use roster_archive::Xattrs;
+use roster_proto::wire::{ProjectFile, ProjectFilesRequest, ProjectFilesResponse, project_files_request::Operation};
+use tar::EntryType;
+
+use crate::{
+    listing::{Entry, Listing, Record},
+    messages::{FILES_PER_MESSAGE, decode_all, decode_path, encode},
+    stored::StoredDirectory,
+    tree::Tree,
+};
+
+const BYTES_PER_MESSAGE: u64 = 256 << 10;
+
+pub type Sender<'a> = &'a mut dyn FnMut(ProjectFilesResponse) -> io::Result<()>;
+
+/// `volume` is the directory with the volume's data.
+pub fn stored_directory(volume: &Path, request: ProjectFilesRequest, send: Sender<'_>) -> io::Result<()> {
+    let (subpath, paths) = (decode_path(&request.subpath)?, paths(&request)?);
+    let open = || StoredDirectory::open(volume, &subpath);
+    match request.operation() {
+        Operation::List => {
+            let directory = open()?;
+            let mut files = Vec::new();
+            for (path, Record { entry, is_kept, is_of_nested_mount }) in directory.records()? {
+                files.push(ProjectFile { is_kept, is_of_nested_mount, ..encode(&path, &entry) });
+            }
+            send_files(files, send)?;
+            send(ProjectFilesResponse { merged_images: directory.merged_images().collect(), ..Default::default() })
+        }
+        Operation::Recorded => {
+            let directory = open()?;
+            send_files(paths.iter().filter_map(|path| Some(encode(path, &directory.recorded(path)?))), send)
+        }
+        Operation::Inspect => send_listing(&Tree::open(volume, &subpath)?.entries(&paths)?, send),
+        Operation::Scan => send_listing(&open()?.scan(&paths)?, send),
+        Operation::Verify => send(ProjectFilesResponse { is_as_sent: open()?.is_as_sent()?, ..Default::default() }),
+        Operation::Read => read(&Tree::open(volume, &subpath)?, paths.first().ok_or_else(unsupported)?, send),
+        Operation::Keep => open()?.keep(&decode_all(request.files)?),
+        Operation::Unspecified => Err(unsupported()),
+    }
+}
+
+/// For the files of an image, or the source of a bind mount.
+pub fn plain_directory(tree: &Tree, request: &ProjectFilesRequest, send: Sender<'_>) -> io::Result<()> {
+    match request.operation() {
+        Operation::List => send_listing(&tree.list()?, send),
+        Operation::Inspect => send_listing(&tree.entries(&paths(request)?)?, send),
+        _ => Err(unsupported()),
+    }
+}
+
+fn unsupported() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, "the request has no valid operation")
+}
+
+fn paths(request: &ProjectFilesRequest) -> io::Result<BTreeSet<PathBuf>> {
+    request.files.iter().map(|file| decode_path(&file.path)).collect()
+}
+
+fn send_listing(listing: &Listing, send: Sender<'_>) -> io::Result<()> {
+    send_files(listing.iter().map(|(path, entry)| encode(path, entry)), send)
+}
+
+fn send_files(files: impl IntoIterator<Item = ProjectFile>, send: Sender<'_>) -> io::Result<()> {
+    let mut files = files.into_iter().peekable();
+    while files.peek().is_some() {
+        send(ProjectFilesResponse { files: files.by_ref().take(FILES_PER_MESSAGE).collect(), ..Default::default() })?;
+    }
+    Ok(())
+}
+
+/// Sends nothing if the file no longer exists.
+fn read(tree: &Tree, path: &Path, send: Sender<'_>) -> io::Result<()> {
+    let Some(node) = tree.find(path)? else { return Ok(()) };
+    let Some(metadata) = node.entry(Xattrs::None)? else { return Ok(()) };
+    let data = |bytes: Vec<u8>| ProjectFilesResponse { data: bytes.into(), ..Default::default() };
+    match metadata.kind {
+        EntryType::Symlink => {
+            send_files([encode(path, &Entry::symlink(&metadata.link))], send)?;
+            send(data(metadata.link))
+        }
+        EntryType::Regular => {
+            send_files([encode(path, &Entry::unread(metadata.mode))], send)?;
+            // A log may grow faster than it is sent.
+            let mut file = node.open(OFlag::empty())?.take(node.size());
+            loop {
+                let mut bytes = Vec::new();
+                if file.by_ref().take(BYTES_PER_MESSAGE).read_to_end(&mut bytes)? == 0 {
+                    return Ok(());
+                }
+                send(data(bytes))?;
+            }
+        }
+        _ => Ok(()),
+    }
+}

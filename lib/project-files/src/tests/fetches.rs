@@ -1,0 +1,69 @@
+use std::os::unix::fs::symlink;
+
+use OnConflict::{KeepLocal, Overwrite, Stop};
+
+use super::*;
+
+#[test]
+fn a_fetched_version_is_the_base_in_both_directions() {
+    let (mut laptop, volume) = deployed("notebook=1");
+    for version in ["notebook=2", "notebook=3"] {
+        create(&volume.files(), version);
+        assert_eq!(laptop.fetch(&volume, Stop), "");
+        assert_eq!(content(laptop.path()), version);
+    }
+    assert_eq!(Laptop::with("notebook=other").apply(&volume), "notebook");
+    create(laptop.path(), "notebook=4");
+    assert_eq!(laptop.fetch(&volume, Stop), "");
+    assert_eq!(laptop.apply(&volume), "");
+    assert_eq!(volume.content(), "notebook=4");
+}
+
+#[test]
+fn fetched_data_does_not_return_to_the_node() {
+    let (mut laptop, volume) = deployed("code=1");
+    create(&volume.files(), "db/table=1 db/log=1");
+    laptop.fetch(&volume, Stop);
+    create(&volume.files(), "db/table=2");
+    fs::remove_file(volume.files().join("db/log")).unwrap();
+    assert_eq!(laptop.apply(&volume), "");
+    assert_eq!(volume.content(), "code=1 db/table=2");
+}
+
+#[test]
+fn the_user_decides_a_conflict() {
+    for (choice, expected) in [(Overwrite, "code=2 lock=theirs"), (KeepLocal, "code=2 lock=ours")] {
+        let (mut laptop, volume) = deployed("code=1 lock=1");
+        create(&volume.files(), "lock=theirs");
+        create(laptop.path(), "code=2 lock=ours");
+        assert_eq!([laptop.apply(&volume), laptop.fetch(&volume, Stop)], ["lock"; 2]);
+        assert_eq!([laptop.fetch(&volume, choice), laptop.apply(&volume)], [""; 2]);
+        assert_eq!([content(laptop.path()), volume.content()], [expected; 2]);
+    }
+}
+
+#[test]
+fn nothing_is_written_through_a_symlink_or_into_the_repository() {
+    let ((mut laptop, volume), outside) = (deployed("code=1"), directory());
+    create(&volume.files(), ".git/config=x lib/.GIT/config=x out/file=x file=x");
+    symlink("code", volume.files().join("link")).unwrap();
+    symlink(outside.path(), laptop.path().join("out")).unwrap();
+    symlink(outside.path().join("file"), laptop.path().join("file")).unwrap();
+    assert_eq!(laptop.fetch(&volume, Stop), "file out/file");
+    assert_eq!(laptop.fetch(&volume, Overwrite), "out/file");
+    fs::remove_file(laptop.path().join("out")).unwrap();
+    assert_eq!(laptop.fetch(&volume, Overwrite), "");
+    assert_eq!([content(laptop.path()), content(outside.path())], ["code=1 file=x out/file=x", ""]);
+    assert_eq!(fs::read_link(laptop.path().join("link")).unwrap(), Path::new("code"));
+    for path in ["../a", "/a", "a/../../b"] {
+        assert!(crate::messages::decode_path(path.as_bytes()).is_err());
+    }
+}
+
+#[test]
+fn a_database_is_not_fetched_next_to_a_local_log() {
+    let (mut laptop, volume) = deployed("app.db=1");
+    create(&volume.files(), "app.db=rows");
+    create(laptop.path(), "app.db-wal=local");
+    assert_eq!(laptop.fetch(&volume, Overwrite), "app.db");
+}
