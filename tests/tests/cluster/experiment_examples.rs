@@ -74,3 +74,19 @@ fn autoscaling_lowers_the_response_time_of_changing_users() {
         assert!(results.text("report.html").contains("At up to 25 users with MAX 8, web went from "));
     });
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_policy_scales_queue_workers_from_zero_and_back() {
+    with_results("queue-workers", |results| {
+        let mut rows = results.table("counts.csv");
+        rows.retain(|row| row["run"] == "1" && row["service"] == "worker" && !row["wanted"].is_empty());
+        let counts = String::from_iter(rows.iter().map(|row| row["wanted"].as_str()));
+        assert!(
+            counts.split_once('6').is_some_and(|(before, after)| before.contains('0') && after.ends_with('0')),
+            "{counts}"
+        );
+        assert!(results.table("steps.csv").iter().all(|step| step["errors"] == "0"));
+        assert!(results.text("report.html").contains("queue of redis in each second"));
+    });
+}
