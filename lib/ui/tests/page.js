@@ -316,6 +316,21 @@ async function nodeCpu() {
   await page.unrouteAll({ behavior: "wait" });
 }
 
+async function autoscaling() {
+  const file = `name: orders
+services:
+  store: {image: roster-hello, init: true, x-metrics: {queue: echo 30, broken: echo many}}
+  packer: {image: roster-hello, init: true, x-autoscale: {min: 0, max: 3, metric: store/queue, target: 20}}
+`;
+  await apply(file);
+  await go("services/orders/packer");
+  for (const text of ["store/queue 30", "target × replicas 40", "Ready replicas 2"]) await see(text, ".metrics");
+  await go("services/orders/store");
+  await see("queue 30", ".metrics");
+  await see("which is not a finite number");
+  await ask("rctl", "rm", "orders");
+}
+
 async function phoneMenu() {
   const size = page.viewportSize();
   await page.setViewportSize({ width: 400, height: 800 });
@@ -372,4 +387,4 @@ async function rights() {
   assert.doesNotMatch(await ask("rctl", "ps", "api"), /api\.9/);
 }
 
-await run(applyAndViews, nodeCpu, phoneMenu, dataWarning, failuresAndShells, updates, nodesAndFaults, jobsContainersAndRemoval, markupAndFloods, outage, stackUsers, rights);
+await run(applyAndViews, nodeCpu, phoneMenu, dataWarning, failuresAndShells, updates, nodesAndFaults, jobsContainersAndRemoval, autoscaling, markupAndFloods, outage, stackUsers, rights);

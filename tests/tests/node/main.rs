@@ -35,5 +35,6 @@ mod project;
 #[path = "../../released/records.rs"]
 mod records;
 mod released_json;
+mod scaling_signals;
 mod standalone;
 mod unknown_children;
