@@ -5,10 +5,13 @@
 //! because their meaning depends on the field (the YAML 1.2 core schema decides null and, in `x-` fields, the other
 //! types). Tags outside the core schema are rejected, except for Compose's own, which become a [`Mark`].
 
-use std::{borrow::Cow, collections::HashMap, ops::Range};
+mod repair;
 
-use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, StrInput, Tag};
+use std::{borrow::Cow, collections::HashMap};
 
+use saphyr_parser::{Event, Parser, ScalarStyle, StrInput, Tag};
+
+use self::repair::Repair;
 use super::problem::{Diagnostics, Place, Source, Span, quoted};
 
 /// Maximum size of a Compose file, in bytes. The largest real ones have tens of kilobytes.
@@ -18,7 +21,7 @@ const MAX_DEPTH: usize = 64;
 /// Maximum size of all nodes after alias expansion, in bytes, which stops "billion laughs" attacks. It is twice what
 /// the largest file without aliases can need.
 pub(super) const MAX_EXPANDED: usize = 16 << 20;
-/// Maximum total bytes reparsed to work around input that the parser rejects although YAML allows it.
+/// Maximum total bytes reparsed to work around input that the parser rejects although Compose accepts it.
 const MAX_REPARSED: usize = 4 << 20;
 /// Memory overhead of a node, in addition to its text.
 const NODE_COST: usize = 32;
@@ -171,8 +174,8 @@ pub(super) fn documents(source: &Source, diagnostics: &mut Diagnostics) -> Optio
             };
             (builder.documents(), builder.repair)
         };
-        let Some(Repair { place, spaces }) = repair else { return documents.ok() };
-        text.to_mut().replace_range(place, &" ".repeat(spaces));
+        let Some(Repair { place, replacement }) = repair else { return documents.ok() };
+        text.to_mut().replace_range(place, &replacement);
     }
 }
 
@@ -190,31 +193,6 @@ struct Builder<'a> {
     text: &'a str,
     may_repair: bool,
     repair: Option<Repair>,
-}
-
-/// A byte range that the parser rejects although YAML, or every other parser, allows it, and the number of spaces to
-/// replace it with.
-struct Repair {
-    place: Range<usize>,
-    spaces: usize,
-}
-
-impl Repair {
-    fn of(text: &str, error: &ScanError) -> Option<Self> {
-        let marker = error.marker();
-        let start: usize = text.split_inclusive('\n').take(marker.line().checked_sub(1)?).map(str::len).sum();
-        let line = text.get(start..)?;
-        let at = start + line.char_indices().nth(marker.col()).map_or(line.len(), |(at, _)| at);
-        if error.info().starts_with("':' must be followed by") {
-            let tabs = text[..at].trim_end_matches('\t').len()..at;
-            return Some(Self { spaces: tabs.len(), place: tabs });
-        }
-        // A closing bracket that is indented no deeper than the list's key: indent it like the last item.
-        let closes = error.info() == "invalid indentation" && text[at..].starts_with([']', '}']);
-        let above = text[..start].lines().rfind(|line| !line.trim().is_empty()).filter(|_| closes)?;
-        let spaces = (above.len() - above.trim_start().len()).checked_sub(marker.col()).filter(|spaces| *spaces > 0)?;
-        Some(Self { place: at..at, spaces })
-    }
 }
 
 impl<'a> Builder<'a> {
@@ -239,7 +217,7 @@ impl<'a> Builder<'a> {
                 Ok((event, Span { start: place(self.source, span.start), end: place(self.source, span.end) }))
             }
             Some(Err(error)) => {
-                self.repair = Repair::of(self.text, &error).filter(|_| self.may_repair);
+                self.repair = Repair::find(self.text, &error).filter(|_| self.may_repair);
                 if self.repair.is_some() {
                     return Err(Stop);
                 }

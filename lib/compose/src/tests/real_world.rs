@@ -55,6 +55,29 @@ fn a_closing_bracket_may_align_with_its_key() {
     assert_eq!((web.environment["A"].as_str(), warnings), ("b", vec![]));
 }
 
+/// The expected values are those of `docker compose config`.
+#[test]
+fn loosely_formatted_yaml_is_read_as_by_compose() {
+    let cases = [
+        ("'a\n      b\n    '", ["a", "b"]),
+        ("\"a\nb\"", ["a", "b"]),
+        ("\"a \\\n    b\"", ["a", "b"]),
+        ("\"a\n\tb\"", ["a", "b"]),
+        ("[\n    \"a\",\n    \"b\"\n    ]", ["a", "b"]),
+        ("[\na, # it's ]\n\"]\"\n]", ["a", "]"]),
+        ("[\n  'it''s\n\n é', b]", ["it's\né", "b"]),
+        ("[a,#comment\n      \"b\"]# comment", ["a", "b"]),
+        ("[cat, -]", ["cat", "-"]),
+        (r#"["\'a", "\\'\'"]"#, ["'a", r"\''"]),
+    ];
+    for (command, expected) in cases {
+        let text = format!("services:\n  web:\n    command: {command}\n    image: 'nginx'\n");
+        let (stack, _) = read_with(&text, &[]).expect(command);
+        let web = stack.services.into_values().next().expect("a service").task;
+        assert_eq!(web.command.expect("a command"), expected, "{command}");
+    }
+}
+
 #[test]
 fn no_number_of_warnings_hides_an_error() {
     let unset: String = (0..100).map(|n| format!("      V{n}: $V{n}\n")).collect();
