@@ -1,5 +1,6 @@
 //! Co-location: services that share data must run on one node, so the first of them goes to a node that suits them all.
 //! So do a stack's services with loopback ports if possible, because those are meant for one proxy on the host.
+//! A single replica on the host's network joins them, because it may be that proxy.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +11,7 @@ use std::{
 use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
     id::{NodeId, Slot, VolumeName},
-    spec::Mode,
+    spec::{Mode, NetworkMode},
 };
 
 use super::{Hosts, Requirements};
@@ -44,9 +45,10 @@ pub(crate) fn node(state: &ClusterState, hosts: &Hosts, service: &Service, slot:
 /// The node that has most of the group's loopback ports.
 fn loopback_node<'a>(state: &'a ClusterState, group: &[&'a Service]) -> Option<&'a NodeId> {
     let mut counts: BTreeMap<&NodeId, usize> = BTreeMap::new();
-    for service in group.iter().filter(|service| has_loopback_port(state, service)) {
+    for service in group.iter().filter(|service| uses_loopback(state, service)) {
         let live = state.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
-        live.filter_map(|task| task.node.as_ref()).for_each(|node| *counts.entry(node).or_default() += 1);
+        live.filter_map(|task| task.node.as_ref().filter(|node| state.node_is_ready(node)))
+            .for_each(|node| *counts.entry(node).or_default() += 1);
     }
     counts.into_iter().max_by_key(|(_, count)| *count).map(|(node, _)| node)
 }
@@ -82,11 +84,22 @@ fn has_loopback_port(state: &ClusterState, service: &Service) -> bool {
         && members::peers(state, service).is_empty()
 }
 
+fn uses_loopback(state: &ClusterState, service: &Service) -> bool {
+    let may_be_proxy = service.spec.task.network == NetworkMode::Host
+        && service.spec.is_single()
+        && service.is_applied()
+        && members::peers(state, service).is_empty();
+    has_loopback_port(state, service)
+        || may_be_proxy && state.stack_services(&service.id).any(|other| has_loopback_port(state, other))
+}
+
 fn decides(state: &ClusterState, service: &Service, slot: &Slot) -> bool {
     let spec = service.task_spec();
     let has_new_volume = state.volumes_of(spec, slot).any(|volume| volume.spec.is_local() && volume.nodes.is_empty());
-    let is_linked = spec.sources().next().is_some() || has_loopback_port(state, service);
-    (has_new_volume || is_linked && state.tasks_of(&service.id).all(|task| task.node.is_none()))
+    let is_linked = spec.sources().next().is_some() || uses_loopback(state, service);
+    let last_node = state.tasks_in(&service.id, slot).rev().find_map(|task| task.node.as_ref());
+    let has_lost_loopback = last_node.is_some_and(|node| !state.node_is_ready(node)) && uses_loopback(state, service);
+    (has_new_volume || has_lost_loopback || is_linked && state.tasks_of(&service.id).all(|task| task.node.is_none()))
         && volumes::pins(state, service, spec, slot).iter().all(|pin| pin.nodes.len() > 1)
 }
 
@@ -97,7 +110,7 @@ fn connected<'a>(state: &'a ClusterState, service: &'a Service, slot: &Slot, wit
         let volumes = state.volumes_of(member.task_spec(), slot).filter(|volume| volume.spec.is_local());
         let sources = directories::shared_sources(member).filter(|_| member.id.stack == service.id.stack);
         let directories = sources.flat_map(Path::ancestors).filter(|path| roots.contains(path));
-        let has_loopback = with_loopback && member.id.stack == service.id.stack && has_loopback_port(state, member);
+        let has_loopback = with_loopback && member.id.stack == service.id.stack && uses_loopback(state, member);
         let links = volumes.map(|volume| Link::Volume(&volume.name)).chain(directories.map(Link::Directory));
         links.chain(has_loopback.then_some(Link::Loopback)).collect()
     };
