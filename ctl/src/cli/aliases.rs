@@ -224,7 +224,7 @@ pub(super) const OPTIONS: &[(&str, &[&str], &str)] = &[
     ("exec", &["--index"], "name the replica, as in `rctl exec web.2 sh`"),
     ("logs", &["--index"], "name the replica, as in `rctl logs web.2`"),
     ("logs", &["--no-color"], "use `--color never`"),
-    ("run", &["--no-deps"], "omit it: only `--build` starts dependencies, and only for a service that is not deployed"),
+    ("run", &["--no-deps"], "omit it: dependencies are started only for a service that is not deployed"),
     ("run", &["--service-ports"], "a one-off task publishes no ports; `rctl port-forward` reaches it"),
     ("ps", &["--services"], "use `rctl services -q`"),
     ("ps", &["--status"], "use `--filter status=STATE`"),

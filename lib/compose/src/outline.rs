@@ -23,6 +23,8 @@ pub struct ServiceOutline {
     pub inactive_profiles: Vec<String>,
     /// It is enabled, and has `build`.
     pub is_built: bool,
+    /// It is enabled, and has the name of its image, like `redis` with `image: redis:7`.
+    pub is_named_after_image: bool,
 }
 
 /// The project that [`load`](crate::load) would read. `None`: there is no such file, or it is standard input.
@@ -40,11 +42,16 @@ pub fn outline(files: &[PathBuf], options: &Options) -> Result<Option<Outline>, 
     else {
         return diagnostics.finish(None).map(|(outline, _)| outline);
     };
-    let disabled = |(name, inactive_profiles)| (name, ServiceOutline { inactive_profiles, is_built: false });
+    let disabled =
+        |(name, inactive_profiles)| (name, ServiceOutline { inactive_profiles, ..ServiceOutline::default() });
     let mut services: BTreeMap<String, ServiceOutline> = model.left_out.into_iter().map(disabled).collect();
     if let Some(Value::Mapping(enabled)) = model.root.entry("services").map(|entry| &entry.value.value) {
         for entry in enabled {
-            services.entry(entry.key.clone()).or_default().is_built = entry.value.entry("build").is_some();
+            let service = services.entry(entry.key.clone()).or_default();
+            service.is_built = entry.value.entry("build").is_some();
+            if let Some(Value::Scalar { text, .. }) = entry.value.entry("image").map(|image| &image.value.value) {
+                service.is_named_after_image = text.split([':', '@']).next() == Some(&entry.key);
+            }
         }
     }
     Ok(Some(Outline { name, services }))

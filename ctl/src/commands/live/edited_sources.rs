@@ -5,6 +5,7 @@ use roster_client::{
     apply::{Apply, request_plan},
     images::Purpose,
 };
+use roster_compose::outline::ServiceOutline;
 use roster_model::{
     id::ServiceId,
     report::ServiceView,
@@ -32,10 +33,10 @@ pub(super) async fn prepare(
     let project = if args.build { project::current()? } else { project::current_if_readable() };
     let service = project.and_then(|project| {
         let name = args.service.strip_prefix(&format!("{}/", project.name)).unwrap_or(&args.service);
-        let is_built = project.services.get(name)?.is_built;
-        Some((ServiceId::new(project.name, name.parse().ok()?), is_built))
+        let outline = project.services.get(name)?.clone();
+        Some((ServiceId::new(project.name, name.parse().ok()?), outline))
     });
-    let (Some((id, is_built)), true) = (service, args.settings == Settings::default()) else {
+    let (Some((id, outline)), true) = (service, args.settings == Settings::default()) else {
         return match args.build {
             true => Err(Error::Usage(
                 "--build needs a service of this directory's Compose file, and no options for images".to_owned(),
@@ -44,17 +45,14 @@ pub(super) async fn prepare(
         };
     };
     let services = plain::listed(client, false).await?;
-    if !args.build && args.service.contains('/') && terminal::is_attended() && services.iter().all(|view| view.id != id)
-    {
-        return Err(Error::NotFound(format!("{id} is not deployed: `rctl run --build {id}` runs it anyway")));
-    }
-    if !args.build && !builds_by_default(&id, is_built, &services)? {
+    let is_undeployed = args.service.contains('/') && services.iter().all(|view| view.id != id);
+    if !args.build && !is_undeployed && !builds_by_default(&id, &outline, &services)? {
         return Ok(None);
     }
     let mut sources = Sources::load(&[], project::compose_options(), &[id.name.to_string()])?;
     let mut guard = ApplyGuard::new(&sources.loaded).await;
-    // Without --build, the user was asked when the service's name was resolved.
-    guard.is_confirmed = !args.build;
+    // Without --build, the user was asked when a deployed service's name was resolved.
+    guard.is_confirmed = !args.build && services.iter().any(|view| view.id == id);
     guard.confirm(client).await?;
     sources.prepare(Purpose::Apply, false, client, options).await?;
     let spec = sources.loaded.stack.services.get(&id.name).cloned();
@@ -71,9 +69,13 @@ pub(super) async fn prepare(
 
 const NO_REPLICAS: Mode = Mode::Replicated { replicas: 0 };
 
-fn builds_by_default(id: &ServiceId, is_built: bool, deployed: &[ServiceView]) -> Result<bool, Error> {
+fn builds_by_default(id: &ServiceId, outline: &ServiceOutline, deployed: &[ServiceView]) -> Result<bool, Error> {
     let name = &id.name;
     if deployed.iter().all(|view| view.id.name != *name) {
+        // Otherwise the name would be pulled from Docker Hub, where it is unrelated to the project.
+        if outline.is_built || !outline.is_named_after_image {
+            return Ok(true);
+        }
         let text = format!(
             "this project's {name} is not deployed, so the name means an image: `rctl run --build {name}` runs the service, `rctl run {name}:latest` the image"
         );
@@ -82,7 +84,7 @@ fn builds_by_default(id: &ServiceId, is_built: bool, deployed: &[ServiceView]) -
         }
         notice::note(&text);
     }
-    if !is_built || deployed.iter().all(|view| view.id != *id) {
+    if !outline.is_built || deployed.iter().all(|view| view.id != *id) {
         return Ok(false);
     }
     if !terminal::is_attended() {
