@@ -8,10 +8,7 @@ use roster_tests::{
     cluster::{Cluster, signal},
     drive::{Rctl, is_running, pid},
     lab::cluster::TestCluster,
-    netns::Netns,
-    processes,
-    ui::Server,
-    wait,
+    page, wait,
 };
 use serde_json::{Value, json};
 
@@ -190,16 +187,7 @@ fn fifty_services_on_three_hosts_come_up_in_their_order() {
 }
 
 fn stop_from_the_page(cluster: &Cluster, stack: &str) {
-    let mut page = Server::start(&mut cluster.rctl_command(&["ui", "--no-open", "--write"]));
-    let (link, netns) = (page.line(), Netns::of(page.pid()).unwrap());
-    let (origin, token) = link.split_once("/#token=").unwrap();
-    let post = |path: &str, token: &str, body: Value| {
-        let mut curl = netns.command("curl");
-        curl.args(["-fsS", "--oauth2-bearer", token, "-H", "Content-Type: application/json", "-d", &body.to_string()]);
-        processes::run(curl.args(["-H", &format!("Origin: {origin}"), &format!("{origin}{path}")])).unwrap()
-    };
-    let session = post("/login", token, Value::Null);
-    post("/api/run", &session, json!({"action": {"kind": "stop", "target": {"stack": stack}}}));
+    page::act(&mut cluster.rctl_command(&[]), &json!({"kind": "stop", "target": {"stack": stack}}));
 }
 
 #[test]

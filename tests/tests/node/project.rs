@@ -2,6 +2,7 @@
 
 mod mistakes;
 mod ownership;
+mod snapshots;
 
 use std::{fs, process::Command};
 
@@ -140,6 +141,7 @@ services:
     project.ok("apply -f compose.yaml web");
     assert_eq!(versions(), "21");
     assert_eq!(project.rctl("rollback --dry-run --prune p 3").code, 0, "the revision has the whole stack");
+    assert_eq!(project.ok("run --rm migrate"), "2", "a service that is not deployed is no image");
     assert_eq!(project.ok("run --rm --build migrate"), "2");
     assert!(project.rctl("apply wbe").stderr.contains("no service \"wbe\", only db, web, worker"));
     cluster.down();
