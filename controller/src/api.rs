@@ -160,7 +160,11 @@ impl Control for Api {
             (None, Some(service)) => put_service::stack_to_plan(&state, service)?,
             (None, None) => {
                 let stack = version_gate::known_to_all(&state, checked_stack(request.stack)?)?;
+                let mut unselected: Vec<_> = stack.services.keys().cloned().collect();
                 let mut stack = partial_stack::select(stack, &request.services, request.prune)?;
+                // The other services are still in the file, so no warning may advise pruning them.
+                unselected.retain(|name| !stack.services.contains_key(name));
+                stack.disabled_services.extend(unselected);
                 known = local_pins::pin(&state, &self.broker, &mut stack).await;
                 files::refuse_guesses(&Request::from_parts(metadata, extensions, ()), &stack)?;
                 self.vault.seal(&state, stack, true).await?

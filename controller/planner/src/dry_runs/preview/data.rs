@@ -73,7 +73,7 @@ pub(super) fn kept_together(
     let sources = sources.map(|pin| (pin.source.display().to_string(), &pin.nodes));
     let (files, nodes) = copies.chain(sources).find(|(_, nodes)| nodes.len() == 1)?;
     Some(format!(
-        "the project files in {files} keep all its replicas on {}. To spread them, write `x-send: true` on the mount if \
+        "the project files in {files} keep all its replicas on {}. To spread them, add `:ro` to the mount if \
          they only read it, or use a volume on a file server",
         nodes[0]
     ))
@@ -128,7 +128,10 @@ pub(super) fn crowded_members(after: &ClusterState, service: &Service) -> Option
 /// Warns of what the service writes to together with a service or plain container that is not in its file.
 fn other_writers<'a>(state: &'a ClusterState, service: &'a Service, file: Option<&StackSpec>) -> Vec<String> {
     let is_in_file = |it: &Service| {
-        it.id.stack == service.id.stack && file.is_none_or(|file| file.services.contains_key(&it.id.name))
+        it.id.stack == service.id.stack
+            && file.is_none_or(|file| {
+                file.services.contains_key(&it.id.name) || file.disabled_services.contains(&it.id.name)
+            })
     };
     if !is_in_file(service) {
         return Vec::new();
