@@ -71,7 +71,7 @@ pub use self::{
         reservations::ReservationMonitor,
         snapshot_pause::{PauseError, SnapshotPause},
     },
-    volumes::{ImportMode, Source, VolumeError, VolumeMoves, Wanted as WantedVolume, WriteScanner},
+    volumes::{ImportLayout, ImportMode, Source, VolumeError, VolumeMoves, Wanted as WantedVolume, WriteScanner},
 };
 
 /// The major and minor version of the oldest kernel that can run containers: the first with mount_setattr(2).
@@ -399,9 +399,10 @@ impl LinuxRuntime {
         &self,
         volume: &WantedVolume,
         mode: ImportMode,
+        layout: Option<ImportLayout>,
         from: impl Read + Send + 'static,
     ) -> Result<Option<String>, VolumeError> {
-        self.containers.volumes().import(volume, mode, from).await
+        self.containers.volumes().import(volume, mode, layout, from).await
     }
 
     async fn image(&self, spec: &TaskSpec) -> Result<Image, RuntimeError> {

@@ -9,10 +9,15 @@ use std::{
 };
 
 use futures::StreamExt;
-use roster_agent_containers::linux::{ImportMode, LinuxRuntime, Source};
+use roster_agent_containers::linux::{ImportLayout, ImportMode, LinuxRuntime, Source};
 use roster_agent_image::Archive;
 use roster_project_files::identity;
-use roster_proto::wire::{self, import_order::Mode, volume_answer::Answer, volume_request::Request};
+use roster_proto::wire::{
+    self,
+    import_order::{Layout, Mode},
+    volume_answer::Answer,
+    volume_request::Request,
+};
 use roster_util::{chunks, task::blocking};
 use tokio::{runtime::Handle, sync::Semaphore};
 
@@ -111,7 +116,9 @@ async fn dispatch(host: &HostHandlers, request: Request, archive: Archive, answe
 }
 
 async fn watch_writes(runtime: &LinuxRuntime, order: wire::WatchWrites, answers: Answers) -> Result<(), Failure> {
-    let (mut scanner, mut reported) = (runtime.write_scanner(order.prefixes), None);
+    let directories = volume_names(order.project_directories)?;
+    let (mut scanner, mut reported) =
+        (runtime.write_scanner(order.prefixes).with_project_directories(directories), None);
     let mut changes = runtime.volume_changes().subscribe();
     loop {
         let scanned;
@@ -136,6 +143,11 @@ async fn import(
     mut archive: Archive,
     answers: Answers,
 ) -> Result<(), Failure> {
+    let layout = match order.layout() {
+        Layout::Unspecified => None,
+        Layout::Plain => Some(ImportLayout::Plain),
+        Layout::Project => Some(ImportLayout::Project),
+    };
     let mode = match order.mode() {
         Mode::Add => ImportMode::Add { mounted_by: order.mounted_by },
         Mode::Force => ImportMode::Force,
@@ -143,7 +155,7 @@ async fn import(
     };
     let (volume, handle) = (wanted_volume(order.volume.unwrap_or_default())?, Handle::current());
     let incoming = chunks::reader(move || handle.block_on(archive.next()).transpose());
-    if let Some(name) = runtime.import_volume(&volume, mode, incoming).await? {
+    if let Some(name) = runtime.import_volume(&volume, mode, layout, incoming).await? {
         // The caller may have disconnected.
         _ = answers.send(output(Answer::OldContent(name))).await;
     }

@@ -95,7 +95,10 @@ impl Reporter<'_> {
     }
 
     async fn written_volumes(&self) -> Result<Vec<String>, Error> {
-        let prefixes = self.set.tasks.values().map(|task| VolumeName::prefix_of_service(&task.service)).collect_set();
+        let mut prefixes =
+            self.set.tasks.values().map(|task| VolumeName::prefix_of_service(&task.service)).collect_set();
+        // There is no time to read a project directory's files, so any change of a size or time counts as a write.
+        prefixes.extend(self.set.tasks.values().flat_map(|task| task.spec.project_volumes()).map(ToString::to_string));
         let mut scanner = self.runtime.write_scanner(prefixes.into_iter().collect());
         let volumes = blocking(move || scanner.scan()).await?;
         Ok(volumes.into_iter().filter_map(|(name, is_written)| is_written.then_some(name)).collect())

@@ -307,7 +307,10 @@ async fn a_running_container_sees_imported_files_with_their_metadata() {
                   cat own text; stat -c '%a %u:%g' /v; stat -c '%h %s' sparse";
     host.start("t1", with(vec![volume(Some("target"), "/v")], script)).await.expect("started");
     host.output("t1", "ready").await;
-    runtime.import_volume(&wanted("target", None), ImportMode::Force, Cursor::new(archive)).await.expect("imported");
+    runtime
+        .import_volume(&wanted("target", None), ImportMode::Force, None, Cursor::new(archive))
+        .await
+        .expect("imported");
     let data = host.config.data_dir.join("volumes/target/data");
     fs::write(data.join("inner/imported"), "").expect("the container waits on this pipe");
     host.ended("t1").await;
@@ -326,7 +329,7 @@ async fn an_import_finds_running_containers_that_the_controller_did_not_name() {
     let memory = FileSystem { kind: "tmpfs".to_owned(), options: String::new(), device: "tmpfs".to_owned() };
     for (name, file_system) in [("disk", None), ("memory", Some(memory))] {
         let target = wanted(name, file_system);
-        let import = |mode| runtime.import_volume(&target, mode, Cursor::new(archive.clone()));
+        let import = |mode| runtime.import_volume(&target, mode, None, Cursor::new(archive.clone()));
         import(ADD).await.expect("the volume is new");
         import(ADD).await.expect("no container has it mounted");
         let script = "printf own > /v/a; echo ready; sleep inf";
@@ -347,14 +350,14 @@ async fn an_import_that_fills_the_file_system_changes_nothing() {
     let memory = FileSystem { kind: "tmpfs".to_owned(), options: "size=64k".to_owned(), device: "tmpfs".to_owned() };
     let (target, data) = (wanted("m", Some(memory)), host.config.data_dir.join("volumes/m/data"));
     let small = host.exported(&runtime, |data| fs::write(data.join("a"), "old").expect("written")).await;
-    runtime.import_volume(&target, ADD, Cursor::new(small)).await.expect("imported");
+    runtime.import_volume(&target, ADD, None, Cursor::new(small)).await.expect("imported");
 
     let populate = |data: &Path| {
         fs::write(data.join("a"), "new").expect("written");
         fs::write(data.join("b"), vec![b'x'; 256 << 10]).expect("written");
     };
     let large = host.exported(&runtime, populate).await;
-    let error = runtime.import_volume(&target, ADD, Cursor::new(large)).await.expect_err("too large");
+    let error = runtime.import_volume(&target, ADD, None, Cursor::new(large)).await.expect_err("too large");
     assert!(error.to_string().contains("cannot write b"), "{error}");
     assert_eq!(fs::read_to_string(data.join("a")).expect("there"), "old");
     assert_eq!(fs::read_dir(&data).expect("listed").count(), 1);

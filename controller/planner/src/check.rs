@@ -164,6 +164,7 @@ pub fn check_plan(state: &ClusterState, plan: &Plan, clock: &Clock) -> Vec<Viola
         after.apply_change_silently(plan.at, change);
         let same = before.tasks.ptr_eq(&after.tasks)
             && before.services.ptr_eq(&after.services)
+            && before.volumes.ptr_eq(&after.volumes)
             && before.brake == after.brake
             && before.stable_addresses == after.stable_addresses
             && before.nodes.ptr_eq(&after.nodes);

@@ -390,6 +390,7 @@ fn weight(change: &Change) -> usize {
         | Change::HoldUpdate { .. }
         | Change::RetryUpdate { .. }
         | Change::HandleTask { .. }
+        | Change::ReleaseVolume { .. }
         | Change::Balanced { .. } => None,
     };
     let length = match cause {

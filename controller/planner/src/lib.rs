@@ -75,7 +75,7 @@ pub use self::{
 use self::{
     draft::Draft,
     replica::{depends_on, replacement},
-    steps::{drain, reap, rebalance, sharing, slot, succession, verdict},
+    steps::{drain, project_directories, reap, rebalance, sharing, slot, succession, verdict},
 };
 pub use roster_controller_core::state::HISTORY;
 
@@ -171,6 +171,7 @@ fn pass(state: &ClusterState, clock: &Clock, seed: u64, memory: &mut PlanCache) 
     }
     reconcile_brake(&mut draft);
     await_maintenance(&mut draft);
+    project_directories::release(&mut draft);
     if state.services.keys().any(|service| !draft.is_steady(service)) {
         let mut services = depends_on::sorted(state);
         // The room that a replica has left is for its replacement, not for a task that has been waiting for a node.
@@ -199,6 +200,7 @@ fn pass(state: &ClusterState, clock: &Clock, seed: u64, memory: &mut PlanCache) 
     draft.recheck_dependencies();
     sharing::reconcile(&mut draft);
     reap::reconcile(&mut draft);
+    project_directories::recheck(&mut draft);
     let (plan, hosts) = draft.finish();
     memory.remember_unbalanceable(unbalanceable);
     hosts.into_iter().for_each(|hosts| memory.hosts = Arc::new(hosts));

@@ -3,6 +3,7 @@
 pub(crate) mod cron;
 pub(crate) mod drain;
 pub(crate) mod hold;
+pub(crate) mod project_directories;
 pub(crate) mod reap;
 pub(crate) mod rebalance;
 pub(crate) mod removal;

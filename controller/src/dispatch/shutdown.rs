@@ -42,7 +42,13 @@ pub(super) async fn record(
     let mut written = Vec::new();
     for name in request.written {
         let name = VolumeName::new(name).map_err(invalid_id)?;
-        if state.controllers_support(WRITTEN_VOLUMES) && state.is_new_write(&node, &name) {
+        if state.volumes.get(&name).is_some_and(|volume| volume.is_as_sent)
+            && let Ok((owner, epoch)) = state.owner_of(&name)
+            && *owner == node
+        {
+            let found = Findings { as_sent: vec![(name, epoch, false)], ..Findings::default() };
+            dispatcher.commit(&node, Command::NoteFindings { found }).await?;
+        } else if state.controllers_support(WRITTEN_VOLUMES) && state.is_new_write(&node, &name) {
             written.push((node.clone(), name, Some(true)));
         }
     }

@@ -90,6 +90,14 @@ pub(crate) async fn search(
     };
     let mut copies = unrecorded(&after, &listed, newest, cluster.now());
     copies.retain(is_stable);
+    for copy in copies.iter_mut().filter(|copy| copy.reason == CopyReason::Abandoned) {
+        // Users are warned of abandoned data, but the failover of an unchanged project directory has lost nothing.
+        let is_project_directory =
+            after.volumes.get(&copy.of).is_some_and(|volume| volume.spec.project_source().is_some());
+        if is_project_directory && is_as_sent(broker, copy).await {
+            copy.reason = CopyReason::Move;
+        }
+    }
     if !copies.is_empty() {
         cluster.change(Command::RecordCopies { copies }).await?;
     }
@@ -106,6 +114,14 @@ pub(crate) async fn search(
         cluster.change(Command::NoteCopies { renamed: BTreeSet::new(), gone }).await?;
     }
     Ok(())
+}
+
+/// False if the node does not confirm it.
+async fn is_as_sent(broker: &Arc<Broker>, copy: &VolumeCopy) -> bool {
+    match timeout(RESPONSE_TIMEOUT, survey::ask(broker, &copy.node, survey::listing([&copy.name], true))).await {
+        Ok(Ok(answers)) => survey::listed(&copy.node, answers).iter().any(|found| found.is_as_sent),
+        _ => false,
+    }
 }
 
 fn unrecorded(state: &ClusterState, listed: &[NodeVolume], newest: Option<&str>, now: Timestamp) -> Vec<VolumeCopy> {
@@ -201,6 +217,7 @@ mod tests {
             epoch: epoch.map(Version),
             marked: None,
             mount_points: Vec::new(),
+            is_as_sent: false,
             labels: BTreeMap::new(),
         });
         let copies = unrecorded(&ClusterState::default(), &listed, None, Timestamp(1));

@@ -1,19 +1,19 @@
-//! Records which anonymous volumes have data. Each node reports that as it changes, because it cannot be asked once it is
-//! Down.
+//! Records which anonymous volumes and project directories have data. Each node reports that as it changes, because it
+//! cannot be asked once it is Down.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use roster_controller_core::{
-    protocol::WRITTEN_VOLUMES,
+    protocol::{CONVERGENCE, WRITTEN_VOLUMES},
     state::{
-        ClusterState,
+        ClusterState, MovePhase,
         command::{Command, Findings},
     },
 };
 use roster_model::{
     feature::Feature,
-    id::{NodeId, VolumeName},
+    id::{NodeId, Version, VolumeName},
 };
 use roster_proto::wire::{self, volume_answer::Answer, volume_request::Request};
 use tokio::time::{sleep, timeout};
@@ -37,17 +37,39 @@ pub(crate) const MAX_CHANGES_PER_COMMAND: usize = 1_000;
 struct Scope {
     nodes: Vec<NodeId>,
     prefixes: Vec<String>,
+    directories: Vec<ProjectDirectory>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct ProjectDirectory {
+    name: VolumeName,
+    node: NodeId,
+    epoch: Version,
+}
+
+fn project_directories(state: &ClusterState) -> Vec<ProjectDirectory> {
+    let mut directories = Vec::new();
+    for volume in state.volumes.values().filter(|volume| volume.spec.project_source().is_some() && volume.has_data()) {
+        // Until a switch is complete, other data may have the volume's name on its new node.
+        if state.move_of(&volume.name).is_none_or(|moved| moved.phase != MovePhase::Switching)
+            && let Ok((node, epoch)) = state.owner_of(&volume.name)
+        {
+            directories.push(ProjectDirectory { name: volume.name.clone(), node: node.clone(), epoch });
+        }
+    }
+    directories
 }
 
 impl Scope {
     fn new(state: &ClusterState) -> Self {
         let services = state.services.values().filter(|service| service.tracks_anonymous_volumes());
         let prefixes: Vec<_> = services.map(|service| VolumeName::prefix_of_service(&service.id)).collect();
-        if prefixes.is_empty() || !state.controllers_support(WRITTEN_VOLUMES) {
+        let directories = if state.controllers_support(CONVERGENCE) { project_directories(state) } else { Vec::new() };
+        if prefixes.is_empty() && directories.is_empty() || !state.controllers_support(WRITTEN_VOLUMES) {
             return Self::default();
         }
         let nodes = survey::ready(state).into_iter().filter(|node| state.node_knows(node, Feature::WrittenVolumes));
-        Self { nodes: nodes.collect(), prefixes }
+        Self { nodes: nodes.collect(), prefixes, directories }
     }
 }
 
@@ -67,7 +89,7 @@ async fn lead(cluster: &Cluster, broker: &Arc<Broker>) -> Result<(), Stopped> {
             }
             Ok(())
         };
-        let watchers = join_all(scope.nodes.iter().map(|node| watch(cluster, broker, node, &scope.prefixes)));
+        let watchers = join_all(scope.nodes.iter().map(|node| watch(cluster, broker, node, &scope)));
         tokio::select! {
             result = outdated => result?,
             _ = timeout(REFRESH_INTERVAL, watchers), if !scope.nodes.is_empty() => {}
@@ -76,10 +98,10 @@ async fn lead(cluster: &Cluster, broker: &Arc<Broker>) -> Result<(), Stopped> {
 }
 
 /// Never returns.
-async fn watch(cluster: &Cluster, broker: &Arc<Broker>, node: &NodeId, prefixes: &[String]) {
+async fn watch(cluster: &Cluster, broker: &Arc<Broker>, node: &NodeId, scope: &Scope) {
     loop {
-        if let Err(error) = record_reports(cluster, broker, node, prefixes).await {
-            tracing::debug!(%node, error = error.message(), "cannot record its anonymous volumes; asking again");
+        if let Err(error) = record_reports(cluster, broker, node, scope).await {
+            tracing::debug!(%node, error = error.message(), "cannot record which volumes have data; asking again");
         }
         sleep(RETRY_DELAY).await;
     }
@@ -89,18 +111,31 @@ async fn record_reports(
     cluster: &Cluster,
     broker: &Arc<Broker>,
     node: &NodeId,
-    prefixes: &[String],
+    scope: &Scope,
 ) -> Result<(), tonic::Status> {
-    let request = Request::WatchWrites(wire::WatchWrites { prefixes: prefixes.to_vec() });
+    let directories: Vec<_> = scope.directories.iter().filter(|directory| directory.node == *node).collect();
+    let project_directories = directories.iter().map(|directory| directory.name.to_string()).collect();
+    let request = Request::WatchWrites(wire::WatchWrites { prefixes: scope.prefixes.clone(), project_directories });
     let mut reports = broker.ask(node, survey::request(request)).await?;
     while let Some(Part::Volume(wire::VolumeAnswer { answer: Some(Answer::Written(report)) })) =
         reports.next().await.transpose()?
     {
-        let listed: BTreeMap<_, _> = report
+        let listed: BTreeMap<VolumeName, bool> = report
             .volumes
             .into_iter()
             .filter_map(|(name, is_written)| Some((name.parse().ok()?, is_written)))
             .collect();
+        let (state, mut as_sent) = (cluster.read(), Vec::new());
+        for ProjectDirectory { name, epoch, .. } in &directories {
+            let is_as_sent = listed.get(name) == Some(&false);
+            if state.volumes.get(name).is_some_and(|volume| volume.is_as_sent != is_as_sent) {
+                as_sent.push((name.clone(), *epoch, is_as_sent));
+            }
+        }
+        for changes in as_sent.chunks(MAX_CHANGES_PER_COMMAND) {
+            let found = Findings { as_sent: changes.to_vec(), ..Findings::default() };
+            cluster.change(Command::NoteFindings { found }).await?;
+        }
         for changes in cluster.read().written_changes(node, &listed).chunks(MAX_CHANGES_PER_COMMAND) {
             cluster
                 .change(Command::NoteFindings { found: Findings { written: changes.to_vec(), ..Findings::default() } })

@@ -113,10 +113,14 @@ pub(super) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, E
 
 async fn remove_volumes(
     client: &mut Volumes,
-    volumes: Vec<VolumeView>,
+    mut volumes: Vec<VolumeView>,
     stack: &str,
     services: &BTreeSet<ServiceId>,
 ) -> Result<(), Error> {
+    volumes.retain(|volume| {
+        volume.name.is_of_replica() || volume.stack.as_ref().is_some_and(|owner| owner.as_str() == stack)
+    });
+    let volumes = volume::without_project_data(client, volumes).await?;
     let (names, kept) = volume::of_stack(volumes, stack, services);
     write_out(&kept)?;
     if names.is_empty() { Ok(()) } else { volume::remove(client, names, false).await }
@@ -216,13 +220,11 @@ fn resolve_target(target: &str, services: &[ServiceView]) -> Result<ToRemove, Er
         ))),
         // Ambiguous: an error is better than removing too much.
         (true, [..]) => {
-            let names =
-                |views: &[&ServiceView]| views.iter().map(|view| view.id.to_string()).collect::<Vec<_>>().join(" ");
+            let names: Vec<_> = named.iter().map(|view| view.id.to_string()).collect();
             Err(Error::Usage(format!(
-                "{target} is the name of a stack and of a service: `rctl rm {}` removes the service, `rctl rm {}` the \
-                 whole stack",
-                names(&named),
-                names(&of_stack)
+                "{target} is the name of a stack and of a service: `rctl rm {}` removes the service, \
+                 `rctl rm {target}/` the whole stack",
+                names.join(" ")
             )))
         }
         (false, [..]) => {
@@ -282,8 +284,8 @@ mod tests {
         let refused = resolve_target("shop", &services(&["shop/db", "shop/shop"])).err().expect("it is not clear");
         assert_eq!(
             refused.to_string(),
-            "shop is the name of a stack and of a service: `rctl rm shop/shop` removes the service, `rctl rm shop/db \
-             shop/shop` the whole stack"
+            "shop is the name of a stack and of a service: `rctl rm shop/shop` removes the service, `rctl rm shop/` \
+             the whole stack"
         );
     }
 }

@@ -24,9 +24,9 @@ use super::{
     write_out,
 };
 use crate::{
-    cli::{CreateVolume, ExportVolume, ImportVolume, RemoveVolumes, SnapshotVolume, Volume},
+    cli::{Confirm, CreateVolume, ExportVolume, ImportVolume, RemoveVolumes, SnapshotVolume, Volume},
     error::{Error, Outcome},
-    render::{notice, style::BUSY, volumes},
+    render::{notice, style::BUSY, table::clean, volumes},
 };
 
 pub(super) async fn run(args: Volume, connect_options: &ConnectOptions) -> Result<Outcome, Error> {
@@ -61,16 +61,7 @@ pub(super) async fn run(args: Volume, connect_options: &ConnectOptions) -> Resul
                 revert::note_completed_jobs(&mut client, connect_options, names).await?;
             }
         }
-        Volume::Prune { all, sure } => {
-            let found = listed(&mut client, Vec::new(), false).await?;
-            let names: Vec<String> =
-                found.iter().filter(|volume| volume.is_prunable(all)).map(|v| v.name.to_string()).collect();
-            if names.is_empty() {
-                return write_out("no unused volumes\n").map(|()| Outcome::Done);
-            }
-            confirm_prune(&sure, &format!("This removes {} with all data.", names.join(", ")))?;
-            remove(&mut client, names, false).await?;
-        }
+        Volume::Prune { all, sure } => prune(&mut client, all, &sure).await?,
         Volume::Export(ExportVolume { name, output, node }) => {
             let output = files::output(output)?;
             warn_of_running_users(&mut client, connect_options, &name).await?;
@@ -92,6 +83,49 @@ pub(super) async fn run(args: Volume, connect_options: &ConnectOptions) -> Resul
 
 pub(super) async fn listed(client: &mut Volumes, names: Vec<String>, measure: bool) -> Result<Vec<VolumeView>, Error> {
     Ok(all(client.list(wire::ListVolumesRequest { names, measure, spares_data: true }).await?.into_inner().volumes)?)
+}
+
+async fn prune(client: &mut Volumes, all: bool, sure: &Confirm) -> Result<(), Error> {
+    let mut unused = listed(client, Vec::new(), false).await?;
+    unused.retain(|volume| {
+        volume.is_prunable(all) || all && volume.services.is_empty() && volume.may_have_project_data()
+    });
+    let names =
+        |volumes: &[VolumeView]| -> Vec<String> { volumes.iter().map(|volume| volume.name.to_string()).collect() };
+    let unused = without_project_data(client, unused).await?;
+    if unused.is_empty() {
+        return write_out("no unused volumes\n");
+    }
+    confirm_prune(sure, &format!("This removes {} with all data.", names(&unused).join(", ")))?;
+    // A container may have run while the question was open.
+    let unused = without_project_data(client, unused).await?;
+    remove(client, names(&unused), false).await
+}
+
+/// Leaves out, and names, each project directory unless its node now finds only the sent files in it. Compose never
+/// deletes a bind mount either.
+pub(super) async fn without_project_data(
+    client: &mut Volumes,
+    volumes: Vec<VolumeView>,
+) -> Result<Vec<VolumeView>, Error> {
+    let (directories, mut removable): (Vec<_>, Vec<_>) =
+        volumes.into_iter().partition(|volume| volume.spec.project_source().is_some());
+    if directories.is_empty() {
+        return Ok(removable);
+    }
+    for mut volume in listed(client, directories.into_iter().map(|volume| volume.name.into()).collect(), true).await? {
+        if volume.may_have_project_data() {
+            let (name, source) = (&volume.name, clean(volume.spec.project_source().unwrap_or_default()));
+            write_out(&format!(
+                "kept {name}: it may have files that {source} lacks; `rctl volume rm {name}` deletes it\n"
+            ))?;
+        } else {
+            // Without data, it need not outlive the mount that it was created for.
+            volume.kept_for.retain(|stack| Some(stack) != volume.stack.as_ref());
+            removable.push(volume);
+        }
+    }
+    Ok(removable)
 }
 
 /// Returns the volumes to remove with a stack: those that its file declares, and the anonymous volumes of its

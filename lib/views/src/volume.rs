@@ -28,6 +28,8 @@ pub struct VolumeDocument {
     pub created: Option<String>,
     /// The node that it is being moved to.
     pub moving_to: Option<String>,
+    /// It is a project directory with only the sent files, so its replicas can leave their node.
+    pub as_sent: bool,
     /// For a snapshot or another copy: its volume.
     pub copy_of: Option<String>,
     /// For a copy: `incoming`, `old`, `kept`, `automatic`, `expired` or `discarded`.
@@ -58,6 +60,7 @@ impl From<&VolumeView> for VolumeDocument {
             mountpoints: view.here.iter().map(|here| (here.node.to_string(), here.path.clone())).collect_map(),
             size: view.here.iter().filter_map(|here| Some((here.node.to_string(), here.bytes?))).collect_map(),
             created: (view.created.0 != 0).then(|| view.created.to_string()),
+            as_sent: view.is_as_sent,
             moving_to: view.moving_to.as_ref().map(ToString::to_string),
             copy_of: view.copy.as_ref().map(|copy| copy.of.to_string()),
             copy_role: view.copy.as_ref().map(|copy| copy.role.name()),

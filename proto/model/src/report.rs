@@ -541,6 +541,9 @@ pub struct VolumeView {
     /// Set if this is not a volume but a copy of one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<CopyView>,
+    /// It is a project directory that had only the sent files when its node last reported.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_as_sent: bool,
 }
 
 /// A copy of a volume, which is never mounted.
@@ -603,7 +606,15 @@ impl VolumeView {
     /// Whether a prune deletes it: an unused anonymous volume, or with `all` an unused named one. A volume that the
     /// cluster has no record of stays, because after a restore it may be the only copy of a database.
     pub fn is_prunable(&self, all: bool) -> bool {
-        self.services.is_empty() && (self.name.is_of_replica() || all && self.created.0 != 0)
+        self.services.is_empty()
+            && (self.name.is_of_replica() || all && self.created.0 != 0)
+            && !self.may_have_project_data()
+    }
+
+    /// Whether it is a project directory that may have more than the sent files. Only a list with sizes rules that out.
+    pub fn may_have_project_data(&self) -> bool {
+        let is_as_sent = |node: &NodeId| self.here.iter().any(|here| here.node == *node && here.is_as_sent);
+        self.spec.project_source().is_some() && !self.nodes.iter().all(is_as_sent)
     }
 
     /// Data under the volume's name on nodes for which the cluster has no record of it.
@@ -630,6 +641,9 @@ pub struct NodeVolume {
     /// The labels of an anonymous volume, which only its node stores.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+    /// It is a project directory with only the sent files. Checked only if the size was requested.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_as_sent: bool,
 }
 
 /// An image of one node's store.

@@ -118,9 +118,11 @@ impl TryFrom<wire::DirectoryPin> for DirectoryPin {
 }
 
 impl From<NodeVolume> for wire::NodeVolume {
-    fn from(NodeVolume { name, node, path, bytes, epoch, marked, mount_points, labels }: NodeVolume) -> Self {
+    fn from(
+        NodeVolume { name, node, path, bytes, epoch, marked, mount_points, labels, is_as_sent }: NodeVolume,
+    ) -> Self {
         let (epoch, marked) = (epoch.map(Into::into), marked.map(Into::into));
-        Self { name: name.into(), node: node.into(), path, bytes, epoch, marked, mount_points, labels }
+        Self { name: name.into(), node: node.into(), path, bytes, epoch, marked, mount_points, labels, is_as_sent }
     }
 }
 
@@ -136,6 +138,7 @@ impl TryFrom<wire::NodeVolume> for NodeVolume {
             marked: volume.marked.map(Timestamp),
             mount_points: volume.mount_points,
             labels: volume.labels,
+            is_as_sent: volume.is_as_sent,
         })
     }
 }
@@ -153,6 +156,7 @@ impl From<VolumeView> for wire::VolumeView {
             kept_for: view.kept_for.into_iter().map(Into::into).collect(),
             moving_to: view.moving_to.map(Into::into),
             copy: view.copy.map(Into::into),
+            is_as_sent: view.is_as_sent,
         }
     }
 }
@@ -171,6 +175,7 @@ impl TryFrom<wire::VolumeView> for VolumeView {
             kept_for: view.kept_for.iter().map(|stack| name("kept_for", stack)).collect::<Result<_, _>>()?,
             moving_to: view.moving_to.map(|node| name("moving_to", &node)).transpose()?,
             copy: view.copy.map(|copy| nested("copy", copy)).transpose()?,
+            is_as_sent: view.is_as_sent,
         })
     }
 }

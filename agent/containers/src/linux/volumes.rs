@@ -71,7 +71,12 @@ pub(super) use self::{
     declared::{declared_paths, with_declared},
     sources::without_absent_sockets,
 };
-pub use self::{import::ImportMode, moves::VolumeMoves, sources::Source, written::WriteScanner};
+pub use self::{
+    import::{ImportLayout, ImportMode},
+    moves::VolumeMoves,
+    sources::Source,
+    written::WriteScanner,
+};
 
 /// The file system type, in mount(8) and Compose, whose files exist only while it is mounted.
 const TMPFS: &str = "tmpfs";
@@ -296,6 +301,7 @@ impl Volumes {
         self: &Arc<Self>,
         wanted: &Wanted,
         mode: ImportMode,
+        layout: Option<ImportLayout>,
         from: impl Read + Send + 'static,
     ) -> Result<Option<String>, VolumeError> {
         let running = self.imports.running.of(&wanted.name);
@@ -305,8 +311,8 @@ impl Volumes {
         blocking(move || {
             let _guard = running.lock();
             match &other {
-                Some(volume) => this.imports.import_inside(&name, &volume.path, &mode, from).map(|()| None),
-                None => this.import_local(&name, identity, &mode, from),
+                Some(volume) => this.imports.import_inside(&name, &volume.path, &mode, layout, from).map(|()| None),
+                None => this.import_local(&name, identity, &mode, layout, from),
             }
         })
         .await
@@ -317,6 +323,7 @@ impl Volumes {
         name: &VolumeName,
         identity: Option<VolumeIdentity>,
         mode: &ImportMode,
+        layout: Option<ImportLayout>,
         from: impl Read,
     ) -> Result<Option<String>, VolumeError> {
         let data = self.home(name).join("data");
@@ -327,14 +334,14 @@ impl Volumes {
         if !is_new {
             self.claim(name, identity)?;
             if import::is_elsewhere(&data).map_err(failed(format!("inspect {}", data.display())))? {
-                return self.imports.import_inside(name, &data, mode, from).map(|()| None);
+                return self.imports.import_inside(name, &data, mode, layout, from).map(|()| None);
             }
             if *mode == ImportMode::Replace {
                 self.refuse_inner_mounts(name, "replacing")?;
             }
             self.settle(name)?;
         }
-        self.imports.import_beside(name, mode, from)
+        self.imports.import_beside(name, mode, layout, from)
     }
 
     /// Whether an import into the volume is waiting or running. A cancelled one counts until its thread has ended.

@@ -467,6 +467,9 @@ pub struct Findings {
     /// Whether an anonymous volume was written to on a node. `None`: the node no longer has it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub written: Vec<(NodeId, VolumeName, Option<bool>)>,
+    /// Whether the project directory with this epoch has only the sent files.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub as_sent: Vec<(VolumeName, Version, bool)>,
     /// Entries of [`super::Abandoned`] whose directories have been renamed.
     pub renamed: BTreeSet<(NodeId, VolumeName, Version)>,
     /// Generations in the nodes' ledgers that come from changes which this state lacks.
@@ -670,6 +673,10 @@ pub enum Change {
     /// Completes a requested rebalancing: the service is spread as evenly as possible.
     Balanced {
         service: ServiceId,
+    },
+    /// Separates a project directory that has only the sent files from its lost node, which keeps them as a copy.
+    ReleaseVolume {
+        volume: VolumeName,
     },
 }
 

@@ -159,6 +159,7 @@ impl ClusterState {
             *is_forced || *replaces_server || !super::is_default(retries) || !service.past_listeners.is_empty()
         });
         in_services
+            || self.volumes.values().any(|volume| volume.is_as_sent)
             || self.tasks.values().any(|task| {
                 let listeners =
                     task.status.listeners.as_deref().or(task.predecessor.as_ref().map(|last| &last.listeners));

@@ -40,6 +40,9 @@ pub struct Volume {
     pub kept_for: BTreeSet<StackName>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missed_snapshots: Option<MissedSnapshots>,
+    /// It is a project directory, and its node has reported that it has only the sent files. Any node can recreate it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_as_sent: bool,
 }
 
 /// Data that was abandoned while its node could not remove it, with the first epoch that is not affected. An entry

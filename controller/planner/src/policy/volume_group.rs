@@ -172,6 +172,13 @@ impl<'a> VolumeGroup<'a> {
         }
     }
 
+    /// Whether one of its services should be running.
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.members
+            .iter()
+            .any(|Member { service, .. }| !service.stopped && !service.removing && service.replicas() != Some(0))
+    }
+
     /// The tasks that a move stops.
     pub fn tasks(&self) -> impl Iterator<Item = &'a Arc<Task>> {
         let tasks = self.members.iter().flat_map(|member| self.state.tasks_in(&member.service.id, &member.slot));

@@ -148,6 +148,7 @@ mod tests {
             epoch,
             marked: None,
             mount_points: Vec::new(),
+            is_as_sent: false,
             labels: BTreeMap::new(),
         });
         let command = checked(&world.state, &world.state.volumes[&name()], &node_id(node), &found.collect::<Vec<_>>())?;

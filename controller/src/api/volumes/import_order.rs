@@ -5,9 +5,14 @@ use roster_controller_core::state::ClusterState;
 use roster_model::{
     feature::Feature,
     id::{NodeId, VolumeName},
+    spec::{Mount, sent_files::STORED_ENTRY},
     task::{Task, TaskState},
 };
-use roster_proto::wire::{self, import_order::Mode, volume_request::Request};
+use roster_proto::wire::{
+    self,
+    import_order::{Layout, Mode},
+    volume_request::Request,
+};
 use tonic::Status;
 
 use crate::survey::place;
@@ -20,7 +25,8 @@ pub(super) fn for_agent(state: &ClusterState, name: &VolumeName, node: &NodeId, 
             format!("volume {name} cannot be replaced while {user} has it mounted: run `rctl stop {user}` first")
         }
         (_, mounted_by) if has_modes => {
-            return Ok(Request::ImportOrder(wire::ImportOrder { volume: Some(volume), mode: mode.into(), mounted_by }));
+            let (mode, layout) = (mode.into(), layout(state, name).into());
+            return Ok(Request::ImportOrder(wire::ImportOrder { volume: Some(volume), mode, mounted_by, layout }));
         }
         (Mode::Replace, None) => format!("the agent of node {node} cannot replace volumes: upgrade it first"),
         (Mode::Add, Some(user)) => format!(
@@ -30,6 +36,25 @@ pub(super) fn for_agent(state: &ClusterState, name: &VolumeName, node: &NodeId, 
         (Mode::Add, None) | (Mode::Force, _) => return Ok(Request::Import(volume)),
     };
     Err(Status::failed_precondition(refusal))
+}
+
+fn layout(state: &ClusterState, name: &VolumeName) -> Layout {
+    let volume = state.volumes.get(name);
+    if volume.is_some_and(|volume| volume.spec.project_source().is_some()) {
+        return Layout::Project;
+    }
+    // A backup may be restored before the apply that labels the volume. A project directory's name ends with a hash.
+    let suffix = name.as_str().rsplit_once('-').map_or("", |(_, suffix)| suffix);
+    let has_hash = suffix.len() == 8 && suffix.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let may_get_label = has_hash && volume.is_none_or(|volume| volume.stack.is_none());
+    let uses_export_layout =
+        state.services.values().flat_map(|service| &service.spec.task.mounts).any(|mount| match mount {
+            Mount::Volume { name: Some(mounted), subpath: Some(subpath), .. } => {
+                mounted.matches(name) && subpath.starts_with(STORED_ENTRY)
+            }
+            _ => false,
+        });
+    if may_get_label || uses_export_layout { Layout::Unspecified } else { Layout::Plain }
 }
 
 /// The name of a service or plain container that runs with the files that `node` has as this volume.

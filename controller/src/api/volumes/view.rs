@@ -47,6 +47,7 @@ fn recorded_view(state: &ClusterState, users: &VolumeUsers<'_>, volume: &Volume)
         here: Vec::new(),
         kept_for: volume.kept_for.iter().filter(counts).cloned().collect(),
         moving_to: state.move_of(&volume.name).map(|moved| moved.to.clone()),
+        is_as_sent: volume.is_as_sent,
         copy: None,
     }
 }
@@ -64,6 +65,7 @@ fn unrecorded_view(users: &VolumeUsers<'_>, name: &VolumeName) -> VolumeView {
         here: Vec::new(),
         kept_for: Vec::new(),
         moving_to: None,
+        is_as_sent: false,
         copy: None,
     }
 }
@@ -80,6 +82,7 @@ fn copy_view(copy: &VolumeCopy) -> VolumeView {
         here: Vec::new(),
         kept_for: Vec::new(),
         moving_to: None,
+        is_as_sent: false,
         copy: Some(CopyView {
             of: copy.of.clone(),
             role: copy.role,

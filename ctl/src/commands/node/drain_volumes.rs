@@ -1,11 +1,10 @@
-//! Moves volumes off drained nodes, one group at a time: anonymous volumes that keep a replica there, and with
-//! `--volumes` all others too.
+//! Moves volumes off drained nodes, one group at a time: anonymous volumes that keep a replica there, project
+//! directories with only the sent files, and with `--volumes` all others too.
 
 use std::collections::BTreeSet;
 
 use roster_client::{ConnectOptions, Volumes};
 use roster_model::{
-    id::VolumeName,
     report::{CopyRole, ServiceView, VolumeView},
     spec::Mode,
 };
@@ -36,7 +35,7 @@ pub(super) async fn move_all(
             let mut request = moves::request(volume.name.to_string(), &args.limits);
             request.force = args.force;
             if (volume.name.is_of_replica() || !args.volumes)
-                && !must_move(client, &request, nodes, args.volumes).await?
+                && !must_move(client, &volume, &request, nodes, args.volumes).await?
             {
                 return Ok(Outcome::Done);
             }
@@ -63,16 +62,16 @@ pub(super) async fn move_all(
     Err(Error::NotConverged { summary: "not all volumes have moved:\n".to_owned(), details })
 }
 
-/// Whether this is an anonymous volume whose current data is on one of the nodes, and it takes no named volume along
-/// that the user has not asked to move. If it cannot move, the drain reports its replica.
+/// Whether the volume keeps a replica on one of the nodes, and takes no data in a named volume along that the user has
+/// not asked to move. If it cannot move, the drain reports its replica.
 async fn must_move(
     client: &mut Volumes,
+    volume: &VolumeView,
     request: &wire::MoveVolumeRequest,
     nodes: &BTreeSet<String>,
     with_named: bool,
 ) -> Result<bool, Error> {
-    let is_anonymous = |name: &String| VolumeName::new(name.as_str()).is_ok_and(|name| name.is_of_replica());
-    if !is_anonymous(&request.name) {
+    if !follows_replicas(volume) {
         return Ok(false);
     }
     match client
@@ -81,17 +80,23 @@ async fn must_move(
         .map(tonic::Response::into_inner)
     {
         Ok(moved) => Ok(nodes.contains(&moved.from)
-            && moved.has_anonymous_data
-            && (with_named || moved.volumes.iter().all(is_anonymous))),
+            && (moved.has_anonymous_data || volume.is_as_sent)
+            && (with_named || listed(client, moved.volumes, false).await?.iter().all(follows_replicas))),
         Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented) => Ok(false),
         Err(status) => Err(status.into()),
     }
 }
 
-/// Whether an anonymous volume is on its way from one of the nodes.
+fn follows_replicas(volume: &VolumeView) -> bool {
+    volume.name.is_of_replica() || volume.is_as_sent && !volume.services.is_empty()
+}
+
+/// Whether an anonymous volume or a project directory is on its way from one of the nodes.
 pub(super) async fn is_moving(options: &ConnectOptions, nodes: &BTreeSet<String>) -> Result<bool, Error> {
     let volumes = on_nodes(&mut roster_client::volumes(options).await?, nodes, &[]).await?;
-    Ok(volumes.iter().any(|volume| volume.name.is_of_replica() && volume.moving_to.is_some()))
+    Ok(volumes.iter().any(|volume| {
+        (volume.name.is_of_replica() || volume.spec.project_source().is_some()) && volume.moving_to.is_some()
+    }))
 }
 
 /// Names the volumes that are still there, such as those of stopped services, and the copies that only a user deletes.
@@ -101,7 +106,9 @@ pub(super) async fn warn_of_remaining(options: &ConnectOptions, nodes: &BTreeSet
         Ok(all) => all,
         Err(error) => return anstream::eprintln!("Cannot check which volumes stay: {error}"),
     };
-    let mut volumes = all.iter().filter(|volume| must_leave(volume, nodes, services) && !volume.name.is_of_replica());
+    let mut volumes = all
+        .iter()
+        .filter(|volume| must_leave(volume, nodes, services) && !volume.name.is_of_replica() && !volume.is_as_sent);
     if let Some(first) = volumes.next() {
         let more = match volumes.count() {
             0 => String::new(),

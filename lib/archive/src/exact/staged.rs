@@ -2,7 +2,8 @@
 
 use std::{
     fs::File,
-    io::{self, BufReader, BufWriter, Read, Seek},
+    io::{self, BufReader, BufWriter, Read, Seek, Write},
+    os::unix::ffi::OsStringExt,
     path::{Path, PathBuf},
 };
 
@@ -60,6 +61,31 @@ impl Staged {
         io::copy(&mut archive.into_inner(), &mut io::sink()).map_err(TreeError::BrokenOff)?;
         write::trailer(&mut directories).context("record the directory", top)?;
         self.restore_directories(&self.files)
+    }
+
+    /// Continues with `files` as the staging directory, after the caller has moved the archive's `from` to `to` in it.
+    pub fn relocate(mut self, files: File, from: &Path, to: &Path) -> Result<Self, TreeError> {
+        self.directories.rewind().map_err(TreeError::BrokenOff)?;
+        let bounds = Bounds { entries: u64::MAX, ..BOUNDS };
+        let mut directories = TarReader::new(BufReader::new(&self.directories), Trailer::Required, bounds);
+        let mut relocated = Vec::new();
+        while let Some(entry) = directories.next_entry()? {
+            if let Ok(inner) = relative_path(&entry.path, MAX_DEPTH)?.strip_prefix(from) {
+                let path = Path::new(".").join(to).join(inner).into_os_string().into_vec();
+                write::header(&mut relocated, &Entry { path, ..entry }).context("record the directory", inner)?;
+            }
+        }
+        let mut record = &self.directories;
+        let mut rewrite = || {
+            record.set_len(0)?;
+            record.rewind()?;
+            record.write_all(&relocated)?;
+            write::trailer(&mut record)
+        };
+        rewrite().context("record the directory", to)?;
+        self.files = Root::strict(files);
+        self.restore_directories(&self.files)?;
+        Ok(self)
     }
 
     /// Fails if a staged file would replace a directory or vice versa, or is at or below a mount point. Otherwise

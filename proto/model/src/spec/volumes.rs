@@ -70,6 +70,11 @@ impl FileSystem {
 }
 
 impl VolumeSpec {
+    /// For a volume that stores a writable mount of a project: the mount's source, such as `./app`.
+    pub fn project_source(&self) -> Option<&str> {
+        self.labels.get(super::sent_files::SOURCE_LABEL).map(String::as_str)
+    }
+
     /// Whether the stack creates it as a directory on a node, which a template as its name and snapshots require.
     pub fn is_own_directory(&self) -> bool {
         !self.external && self.file_system.is_none()

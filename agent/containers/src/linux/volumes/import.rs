@@ -14,6 +14,8 @@
 //! its files are moved is not recovered from: containers could forge a commit there, and other nodes would not see one
 //! here.
 
+mod layout;
+
 use std::{
     fs::{self, File},
     io::{self, Read},
@@ -32,6 +34,7 @@ use roster_archive::exact::{STAGING_PREFIX, Staged};
 use roster_model::id::{NodeId, VolumeName};
 use roster_util::error::Chain;
 
+pub use self::layout::ImportLayout;
 use super::{VolumeError, archive, failed, locks::Locks, mounts_of, replace};
 use crate::linux::{
     disk::{self, private_dir},
@@ -110,12 +113,13 @@ impl Imports {
         &self,
         name: &VolumeName,
         mode: &ImportMode,
+        layout: Option<ImportLayout>,
         from: impl Read,
     ) -> Result<Option<String>, VolumeError> {
         let home = self.dir.join(name.as_str());
         let finish = || self.changing.with(name, || complete(&home).map(|()| discard(&home.join(STAGING))));
         finish()?;
-        let committed = self.stage_and_commit(name, mode, from);
+        let committed = self.stage_and_commit(name, mode, layout, from);
         let finished = finish();
         committed.and_then(|old_content| finished.map(|()| old_content))
     }
@@ -126,6 +130,7 @@ impl Imports {
         name: &VolumeName,
         volume: &Path,
         mode: &ImportMode,
+        layout: Option<ImportLayout>,
         from: impl Read,
     ) -> Result<(), VolumeError> {
         if *mode == ImportMode::Replace {
@@ -141,10 +146,11 @@ impl Imports {
         self.changing.with(name, || discard(&staging));
         let top = File::open(volume).map_err(step())?;
         let import = || -> Result<_, VolumeError> {
-            let files = create_staging(&top, &self.inner).map_err(step())?;
+            let (parent, files) = create_staging(&top, &self.inner).map_err(step())?;
             let directories = private_dir(&self.dir).and_then(|()| tempfile::tempfile_in(&self.dir));
             let (staged, root) = (Staged::new(files, directories.map_err(step())?), archive::top(volume)?);
             archive::read(&staged, from)?;
+            let staged = layout::convert(staged, &parent, layout, volume, mode).map_err(step())?;
             // A file server may report a full disk only now.
             sync(&top).map_err(step())?;
             self.changing.with(name, || {
@@ -164,18 +170,20 @@ impl Imports {
         &self,
         name: &VolumeName,
         mode: &ImportMode,
+        layout: Option<ImportLayout>,
         from: impl Read,
     ) -> Result<Option<String>, VolumeError> {
         let home = self.dir.join(name.as_str());
         let step = || failed(format!("import into {}", home.display()));
         let (staging, data) = (home.join(STAGING), home.join("data"));
         let top = private_dir(&home).and_then(|()| File::open(&home)).map_err(step())?;
-        let files = create_staging(&top, STAGING).map_err(step())?;
+        let (parent, files) = create_staging(&top, STAGING).map_err(step())?;
         if *mode == ImportMode::Replace && data.exists() {
             replace::inherit_permissions(&data, &files).map_err(step())?;
         }
         let staged = Staged::new(files, File::create_new(staging.join(DIRECTORIES)).map_err(step())?);
         archive::read(&staged, from)?;
+        let staged = layout::convert(staged, &parent, layout, &data, mode).map_err(step())?;
         // Sync first, or the rename could reach the disk before the files' data.
         sync(&top).map_err(step())?;
         // A container that starts after the checks waits for this lock, and then completes the import.
@@ -251,14 +259,16 @@ fn complete(home: &Path) -> Result<(), VolumeError> {
     work().map_err(step())
 }
 
-/// Creates a private staging directory and returns its `files`. A container may put a symlink in place of either.
-fn create_staging(parent: &File, name: &str) -> io::Result<File> {
+/// Creates a private staging directory and returns it with its `files`. A container may replace either by a symlink.
+fn create_staging(parent: &File, name: &str) -> io::Result<(File, File)> {
     let create = |parent: &File, name: &str, mode: Mode| -> io::Result<File> {
         mkdirat(parent, name, mode)?;
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         Ok(File::from(openat(parent, name, flags, Mode::empty())?))
     };
-    create(&create(parent, name, Mode::S_IRWXU)?, FILES, Mode::from_bits_truncate(0o755))
+    let staging = create(parent, name, Mode::S_IRWXU)?;
+    let files = create(&staging, FILES, Mode::from_bits_truncate(0o755))?;
+    Ok((staging, files))
 }
 
 /// Removes a staging directory. A failure only wastes space, so it must not keep the volume from being used.

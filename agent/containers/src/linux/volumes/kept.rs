@@ -7,13 +7,15 @@ use std::{
 };
 
 use roster_model::{id::VolumeName, report::NodeVolume, time::Timestamp};
+use roster_project_files::stored;
 use roster_runtime::rootfs::mount_points;
 
 use super::{VolumeError, Volumes, failed, labels, mark::Mark};
 use crate::linux::{disk, trash::Trash};
 
 impl Volumes {
-    /// Lists the named volumes, or all if `names` is empty. `measure` adds their sizes.
+    /// Lists the named volumes, or all if `names` is empty. `measure` adds their sizes, and compares project
+    /// directories with the sent files.
     pub(in crate::linux) fn list(&self, names: &[VolumeName], measure: bool) -> Result<Vec<NodeVolume>, VolumeError> {
         let step = || format!("list the volumes in {}", self.dir.display());
         let entries = match fs::read_dir(&self.dir) {
@@ -41,8 +43,10 @@ impl Volumes {
             let warn =
                 |error: &io::Error| tracing::warn!(%name, "the volume is not listed: cannot read its labels: {error}");
             let Ok(labels) = labels::read(&entry.path()).inspect_err(warn) else { continue };
+            // A directory that cannot be compared may have data.
+            let is_as_sent = measure && !self.is_importing(&name) && stored::is_as_sent(&path).unwrap_or(false);
             let (node, path) = (self.node.clone(), path.display().to_string());
-            found.push(NodeVolume { name, node, path, bytes, epoch, marked, mount_points, labels });
+            found.push(NodeVolume { name, node, path, bytes, epoch, marked, mount_points, labels, is_as_sent });
         }
         found.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(found)

@@ -85,9 +85,9 @@ async fn an_import_that_breaks_off_leaves_the_data_missing() {
     let archive = archive_with("table", &"1".repeat(4096));
     let wanted = Wanted { name: name.clone(), file_system: None, identity: Some(identity(7, true)) };
 
-    volumes.import(&wanted, ADD, io::Cursor::new(archive[..2048].to_vec())).await.unwrap_err();
+    volumes.import(&wanted, ADD, None, io::Cursor::new(archive[..2048].to_vec())).await.unwrap_err();
     assert!(missing(&volumes, &name, identity(7, true)).contains("does not exist"));
-    volumes.import(&wanted, ADD, io::Cursor::new(archive)).await.unwrap();
+    volumes.import(&wanted, ADD, None, io::Cursor::new(archive)).await.unwrap();
     volumes.claim(&name, wanted.identity).unwrap();
     assert_eq!(fs::read(volumes.home(&name).join("data/table")).unwrap().len(), 4096);
 }
@@ -123,7 +123,7 @@ async fn an_import_into_existing_data_is_complete_or_absent() {
         let whole = archive_with("file", "new");
         let truncated = whole[..whole.len() - 1024].to_vec();
         for (bytes, text) in [(truncated, "old"), (archive_with("directory", ""), "old"), (whole, "new")] {
-            let imported = volumes.import(&wanted, ADD, io::Cursor::new(bytes)).await;
+            let imported = volumes.import(&wanted, ADD, None, io::Cursor::new(bytes)).await;
             assert_eq!(imported.is_ok(), text == "new", "{imported:?}");
             assert_eq!(fs::read_to_string(data.join("file")).unwrap(), text);
             assert_eq!(names_in(&data), ["directory", "file"]);
@@ -136,7 +136,7 @@ async fn an_import_into_existing_data_is_complete_or_absent() {
 async fn the_files_of_a_starting_or_remote_container_are_overwritten_only_by_force() {
     let (_root, volumes, name) = open();
     let wanted = Wanted { name: name.clone(), file_system: None, identity: None };
-    let import = |mode, file, text| volumes.import(&wanted, mode, io::Cursor::new(archive_with(file, text)));
+    let import = |mode, file, text| volumes.import(&wanted, mode, None, io::Cursor::new(archive_with(file, text)));
     let content = || fs::read_to_string(volumes.home(&name).join("data/file")).unwrap();
     import(ADD, "file", "old").await.unwrap();
 
@@ -156,11 +156,41 @@ async fn the_files_of_a_starting_or_remote_container_are_overwritten_only_by_for
 }
 
 #[tokio::test]
+async fn an_import_puts_the_files_where_the_volume_is_mounted() {
+    use super::ImportLayout::{Plain, Project};
+    let (root, volumes, _) = open();
+    let source = root.path().join("source");
+    // A directory of this name does not make the archive a project's export.
+    fs::create_dir_all(source.join("files")).unwrap();
+    fs::write(source.join("files/row"), "1").unwrap();
+    fs::set_permissions(&source, fs::Permissions::from_mode(0o710)).unwrap();
+    let mut exported = source;
+    let steps = [(Plain, ""), (Project, "files"), (Project, "files"), (Plain, "")];
+    for (number, (layout, subpath)) in steps.into_iter().enumerate() {
+        let mut bytes = Vec::new();
+        archive::write(&exported, &mut bytes).unwrap();
+        let wanted = Wanted { name: format!("volume{number}").parse().unwrap(), file_system: None, identity: None };
+        exported = volumes.home(&wanted.name).join("data");
+        let mounted = exported.join(subpath);
+        for mode in [ADD, ADD, ImportMode::Replace] {
+            if mounted.exists() {
+                fs::remove_file(mounted.join("files/row")).unwrap();
+                fs::set_permissions(&mounted, fs::Permissions::from_mode(0o755)).unwrap();
+            }
+            volumes.import(&wanted, mode, Some(layout), io::Cursor::new(bytes.clone())).await.unwrap();
+            assert_eq!(names_in(&mounted), ["files"]);
+            assert_eq!(names_in(&mounted.join("files")), ["row"]);
+            assert_eq!(fs::metadata(&mounted).unwrap().permissions().mode() & 0o777, 0o710);
+        }
+    }
+}
+
+#[tokio::test]
 async fn each_replacement_keeps_the_old_content_under_a_name_that_is_not_pruned() {
     let (_root, volumes, _) = open();
     let name: VolumeName = "_shop_db.1_0123".parse().unwrap();
     let wanted = Wanted { name: name.clone(), file_system: None, identity: None };
-    let replace = |bytes| volumes.import(&wanted, ImportMode::Replace, io::Cursor::new(bytes));
+    let replace = |bytes| volumes.import(&wanted, ImportMode::Replace, None, io::Cursor::new(bytes));
     assert_eq!(replace(archive_with("first", "")).await.unwrap(), None);
     replace(Vec::new()).await.expect_err("a failed export prints nothing");
     for (old, new) in [("first", "second"), ("second", "third")] {
@@ -223,7 +253,7 @@ async fn a_new_volume_cannot_be_mounted_until_the_thread_of_its_import_has_ended
     let (release, released) = std::sync::mpsc::channel();
     // This cancels the import as soon as it reads.
     tokio::select! {
-        ended = volumes.import(&wanted, ADD, Stalled(Some(reading), released)) => panic!("{ended:?}"),
+        ended = volumes.import(&wanted, ADD, None, Stalled(Some(reading), released)) => panic!("{ended:?}"),
         _ = is_reading => {}
     }
     assert!(volumes.is_importing(&name));
@@ -232,7 +262,7 @@ async fn a_new_volume_cannot_be_mounted_until_the_thread_of_its_import_has_ended
     assert_eq!(names_in(&volumes.home(&name)), ["import"]);
 
     drop(release);
-    volumes.import(&wanted, ADD, io::Cursor::new(archive_with("file", ""))).await.unwrap();
+    volumes.import(&wanted, ADD, None, io::Cursor::new(archive_with("file", ""))).await.unwrap();
     assert_eq!(names_in(&volumes.home(&name).join("data")), ["file"]);
 }
 

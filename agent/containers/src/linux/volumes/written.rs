@@ -1,4 +1,5 @@
 //! Whether a container has written to an anonymous volume: its files differ from those that it got from the image.
+//! For a project directory, the same record has the files as they were when they last equalled the sent ones.
 //!
 //! Directories, sockets, owners and modes do not count, because entrypoints change them without storing anything. No
 //! clock is read, so clock steps do not matter.
@@ -13,6 +14,7 @@ use std::{
 };
 
 use roster_model::id::VolumeName;
+use roster_project_files::stored;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -72,18 +74,42 @@ pub(super) fn has_only_initial_files(home: &Path) -> bool {
     !is_written(home) && Fingerprint::compute(&home.join("data"), 0).is_ok_and(|found| found.files > 0)
 }
 
-/// Scans anonymous volumes repeatedly, each until it was written to.
+/// Reads the files' contents only if their sizes or times have changed, as after an apply.
+fn is_project_directory_written(home: &Path) -> io::Result<bool> {
+    if !is_written(home) {
+        return Ok(false);
+    }
+    // The first comparison avoids walking a large database. The second notices a write before the fingerprint.
+    let data = home.join("data");
+    if !stored::is_as_sent(&data)? {
+        return Ok(true);
+    }
+    let fingerprint = Fingerprint::compute(&data, u64::MAX)?;
+    if !stored::is_as_sent(&data)? {
+        return Ok(true);
+    }
+    fs::write(home.join(FILE), serde_json::to_vec(&fingerprint)?)?;
+    Ok(false)
+}
+
+/// Scans volumes repeatedly, each until it was written to.
 #[derive(Debug)]
 pub struct WriteScanner {
     volumes: Arc<Volumes>,
     prefixes: Vec<String>,
+    project_directories: Vec<VolumeName>,
     /// `None` for a volume that was written to.
     next_scans: BTreeMap<VolumeName, Option<Instant>>,
 }
 
 impl WriteScanner {
     pub(in crate::linux) fn new(volumes: Arc<Volumes>, prefixes: Vec<String>) -> Self {
-        Self { volumes, prefixes, next_scans: BTreeMap::new() }
+        Self { volumes, prefixes, project_directories: Vec::new(), next_scans: BTreeMap::new() }
+    }
+
+    /// Also scans these volumes, and compares them with the sent files.
+    pub fn with_project_directories(self, project_directories: Vec<VolumeName>) -> Self {
+        Self { project_directories, ..self }
     }
 
     /// The volumes whose names have one of the prefixes, and whether each was written to. Blocks on disk I/O.
@@ -101,6 +127,7 @@ impl WriteScanner {
         let names = entries.into_iter().filter_map(|entry| VolumeName::new(entry.file_name().into_string().ok()?).ok());
         let watched = names.filter(|name| self.prefixes.iter().any(|prefix| name.as_str().starts_with(prefix)));
         Ok(watched
+            .chain(self.project_directories.iter().cloned())
             .filter(|name| self.next_scans.contains_key(name) || self.volumes.home(name).join("data").exists())
             .collect())
     }
@@ -111,10 +138,21 @@ impl WriteScanner {
         let due = self.next_scans.get(name).copied().unwrap_or(Some(began))?;
         // The lock is held while the image's files are copied.
         let lock = self.volumes.imports.changing.of(name);
-        let Some(_guard) = lock.try_lock().filter(|_| due <= began) else { return Some(due) };
-        let cpu_before = thread_cpu_time();
-        (!is_written(&self.volumes.home(name)))
-            .then(|| began + thread_cpu_time().saturating_sub(cpu_before) * PAUSE_FACTOR)
+        let is_project_directory = self.project_directories.contains(name);
+        // Skipping its first scan would report a project directory with data as unwritten.
+        let guard = if is_project_directory && !self.next_scans.contains_key(name) {
+            Some(lock.lock())
+        } else {
+            lock.try_lock()
+        };
+        let Some(_guard) = guard.filter(|_| due <= began) else { return Some(due) };
+        let (home, cpu_before) = (self.volumes.home(name), thread_cpu_time());
+        let has_data = if is_project_directory {
+            self.volumes.is_importing(name) || is_project_directory_written(&home).unwrap_or(true)
+        } else {
+            is_written(&home)
+        };
+        (!has_data).then(|| began + thread_cpu_time().saturating_sub(cpu_before) * PAUSE_FACTOR)
     }
 }
 

@@ -76,6 +76,7 @@ impl Edit<'_> {
             }
             Change::RetryUpdate { service, finished_peers } => self.retry_update(service, finished_peers),
             Change::HandleTask { task, handling } => self.handle_task(task, *handling),
+            Change::ReleaseVolume { volume } => self.release_volume(volume),
             Change::Balanced { service } => self.end_rebalancing(service),
         }
     }

@@ -46,6 +46,14 @@ impl Edit<'_> {
         for (node, name, is_written) in &found.written {
             self.note_anonymous_volume(node, name, *is_written);
         }
+        for (name, epoch, is_as_sent) in &found.as_sent {
+            if let Some(volume) = self.state.volumes.get(name)
+                && volume.epoch == Some(*epoch)
+                && volume.is_as_sent != *is_as_sent
+            {
+                self.put_volume(Volume { is_as_sent: *is_as_sent, ..Volume::clone(volume) });
+            }
+        }
         for (node, name, version) in &found.renamed {
             let key = (node.clone(), name.clone());
             if self.state.abandoned.get(&key) == Some(version) {

@@ -169,6 +169,7 @@ impl Edit<'_> {
             per_node: BTreeSet::new(),
             kept_for: BTreeSet::new(),
             missed_snapshots: None,
+            is_as_sent: false,
         });
         self.emit_volume(Action::Create, stack, || format!("volume {name} is created"));
     }
@@ -199,6 +200,9 @@ impl Edit<'_> {
                 return Err(Refusal::VolumeInUse { volume: name.clone(), service });
             }
             self.give_up_data(&volume);
+            self.emit_volume(Action::Lost, volume.stack.as_ref(), || {
+                format!("the data of volume {name} is given up with its nodes")
+            });
         }
         Ok(())
     }
@@ -206,6 +210,13 @@ impl Edit<'_> {
     fn is_missing_on(&self, name: &VolumeName, node: &NodeId) -> bool {
         let waits = |task: &Arc<Task>| matches!(&task.status.cause, Some(Cause::VolumeMissing { volume, .. }) if volume == name);
         self.state.tasks_on(node).any(waits)
+    }
+
+    pub(super) fn release_volume(&mut self, name: &VolumeName) {
+        let Some(volume) = self.state.volumes.get(name).filter(|volume| volume.is_as_sent).cloned() else { return };
+        self.give_up_data(&volume);
+        let message = format!("volume {name} had only the project's files, and is created again on another node");
+        self.emit_for_volume(Action::Move, name, message);
     }
 
     fn give_up_data(&mut self, volume: &Volume) {
@@ -225,9 +236,6 @@ impl Edit<'_> {
                 self.stop_task(&task.id, &StopReason::Restarted);
             }
         }
-        self.emit_volume(Action::Lost, volume.stack.as_ref(), || {
-            format!("the data of volume {name} is given up with its nodes")
-        });
     }
 
     pub(super) fn set_volume_node(
@@ -316,7 +324,7 @@ impl Edit<'_> {
             return Err(Refusal::VolumeMoving(name.clone()));
         }
         if volume.spec.is_local() && !volume.per_node.contains(node) {
-            self.hold(&volume, node, Some(Hold::Filled));
+            self.hold(&Volume { is_as_sent: false, ..Volume::clone(&volume) }, node, Some(Hold::Filled));
         }
         Ok(())
     }
@@ -377,8 +385,14 @@ impl Edit<'_> {
         self.put_volume(next);
     }
 
-    pub(super) fn put_volume(&mut self, volume: Volume) {
+    pub(super) fn put_volume(&mut self, mut volume: Volume) {
         self.changed = true;
+        // The report was about one directory on one node.
+        volume.is_as_sent &= self
+            .state
+            .volumes
+            .get(&volume.name)
+            .is_some_and(|before| before.epoch == volume.epoch && before.all_nodes() == volume.all_nodes());
         let volume = Arc::new(volume);
         let Some(before) = self.state.volumes.insert(volume.name.clone(), Arc::clone(&volume)) else { return };
         for node in before.all_nodes().union(&volume.all_nodes()) {

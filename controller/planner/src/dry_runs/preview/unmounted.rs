@@ -11,7 +11,10 @@ use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
     id::{NodeId, Slot, VolumeName},
     report::{SlotAction, SlotPlan},
-    spec::Mount,
+    spec::{
+        Mount,
+        sent_files::{SOURCE_LABEL, STORED_ENTRY},
+    },
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -151,7 +154,9 @@ impl<'a> ServiceChange<'a> {
     where
         'a: 's,
     {
-        let Source::Volume(name) = source else { return Some(Location::Unknown) };
+        let Source::Volume(name) = source else {
+            return Some(self.before.last_node(self.old, slot).map_or(Location::Unknown, Location::Node));
+        };
         if name.is_of_replica() {
             let node = match slot {
                 Slot::Node(node) => node,
@@ -164,7 +169,9 @@ impl<'a> ServiceChange<'a> {
         match slot {
             _ if !volume.spec.is_local() => Some(Location::FileServer),
             Slot::Node(node) => volume.per_node.get(node).map(Location::Node),
-            Slot::Replica(_) if volume.has_data() => volume.nodes.keys().next().map(Location::Node),
+            Slot::Replica(_) if volume.has_data() && !volume.is_as_sent => {
+                volume.nodes.keys().next().map(Location::Node)
+            }
             Slot::Replica(_) => None,
         }
     }
@@ -201,15 +208,32 @@ impl<'a> ServiceChange<'a> {
         let mut warning = format!("{path} gets the new volume {next}; {data}");
         if let Location::Node(from) = location
             && !next.is_of_replica()
+            && mount_at(self.old, target).is_none_or(is_whole)
+            && is_whole(mount)
         {
-            let (id, to) = (&self.old.id, plan.node.as_ref().unwrap_or(from));
-            warning += &format!(
-                ". To copy it: `rctl stop {id}`, `rctl volume export --node {from} {source} | rctl volume import \
-                 --node {to} {next} -`, then apply"
-            );
+            let commands = self.copy_commands(source, &next, [from, plan.node.as_ref().unwrap_or(from)]);
+            warning += &format!(". To copy it: `rctl stop {}`, {commands}, then apply", self.old.id);
         }
         warning
     }
+
+    fn copy_commands(&self, source: &Source, next: &VolumeName, [from, to]: [&NodeId; 2]) -> String {
+        let export = match source {
+            Source::Volume(name) => format!("rctl volume export --node {from} {name}"),
+            Source::Directory(path) => format!("ssh {from} \"sudo tar -cC '{}' .\"", path.display()),
+        };
+        let copy = format!("`{export} | rctl volume import --node {to} {next} -`");
+        // The label tells the import where containers will look for the files.
+        match self.asked.volumes.get(next).and_then(|volume| volume.spec.project_source()) {
+            Some(path) => format!("`rctl volume create --label '{SOURCE_LABEL}={path}' {next}`, {copy}"),
+            None => copy,
+        }
+    }
+}
+
+/// Whether the container sees all the files that an export or an import of the mount's source has.
+fn is_whole(mount: &Mount) -> bool {
+    !matches!(mount, Mount::Volume { subpath: Some(subpath), .. } if subpath != Path::new(STORED_ENTRY))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

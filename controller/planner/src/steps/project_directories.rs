@@ -1,0 +1,59 @@
+//! Failover for the replicas of a project directory that has only the sent files.
+//!
+//! The directory is separated from its lost node. Its replicas are then placed as for a new volume, and their agent
+//! fills it from the images of the sent files.
+
+use std::time::Duration;
+
+use roster_controller_core::state::command::Change;
+use roster_model::{cause::Cause, id::VolumeName};
+
+use crate::{
+    draft::Draft,
+    policy::volume_group::VolumeGroup,
+    replica::lost::{Reachability, reachability},
+};
+
+pub(crate) fn release(draft: &mut Draft) {
+    while let Some(changes) = next_release(draft)
+        && !draft.full()
+    {
+        changes.into_iter().for_each(|change| draft.push(change));
+    }
+}
+
+/// Requests another pass if this one has made room for a directory's replicas.
+pub(crate) fn recheck(draft: &mut Draft) {
+    if next_release(draft).is_some() {
+        draft.wake_in(Duration::ZERO);
+    }
+}
+
+fn next_release(draft: &Draft) -> Option<Vec<Change>> {
+    draft.state.volumes.values().filter(|volume| volume.is_as_sent).find_map(|volume| changes(draft, &volume.name))
+}
+
+/// `None` unless all replicas of the volume may be replaced, and one other node can run them.
+fn changes(Draft { state, clock, .. }: &Draft, name: &VolumeName) -> Option<Vec<Change>> {
+    let (node, _) = state.owner_of(name).ok()?;
+    let is_in_maintenance = state.nodes.get(node).is_some_and(|node| node.maintenance.is_some());
+    if state.node_is_ready(node) || is_in_maintenance || clock.brake_of(state, node).is_some() {
+        return None;
+    }
+    let mut group = VolumeGroup::of(state, name).ok()?;
+    if !group.is_wanted()
+        || group.volumes.iter().any(|name| state.move_of(name).is_some())
+        || !group.tasks().all(|task| matches!(reachability(state, clock, task), Reachability::Lost(_)))
+    {
+        return None;
+    }
+    // The group's other volumes keep their pins, so that one with data rules out every other node.
+    group.volumes.retain(|name| state.volumes.get(name).is_some_and(|volume| volume.is_as_sent));
+    group.target(None).ok()?;
+    let mut changes = Vec::new();
+    for task in group.tasks() {
+        changes.push(Change::OrphanTask { task: task.id.clone(), cause: Cause::NodeLost { node: node.clone() } });
+    }
+    changes.extend(group.volumes.into_iter().map(|volume| Change::ReleaseVolume { volume }));
+    Some(changes)
+}
