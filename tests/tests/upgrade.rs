@@ -3,6 +3,7 @@
 
 use std::{
     collections::BTreeSet,
+    fs,
     path::{Path, PathBuf},
     process::Command,
     sync::atomic::{AtomicBool, Ordering},
@@ -216,5 +217,43 @@ fn plain_containers_sent_files_and_moved_volumes_outlast_the_upgrade() {
     cluster.ok(&["volume", "revert", "--yes", "shard-1"]);
     assert_eq!(cluster.ok(&["exec", "shard.1", "cat", "/data/rows"]), "saved\n");
     assert_eq!(cluster.ok(&["exec", "shard.2", "cat", "/data/rows", "/site/page"]), "row\nsent\n");
+    cluster.down();
+}
+
+#[test]
+fn writable_project_mounts_keep_their_containers_and_files() {
+    let checkout = tempfile::tempdir().unwrap();
+    let cluster =
+        TestCluster::up_with(3, 3, &released(), |cluster| cluster.lab.separate_files(checkout.path()).unwrap());
+    let mut text = "name: p\nservices:\n".to_owned();
+    for name in ["conf", "notes"] {
+        fs::create_dir(checkout.path().join(name)).unwrap();
+        fs::write(checkout.path().join(name).join("file"), "1").unwrap();
+        text += &format!("  {name}: {{image: roster-hello, init: true, volumes: ['./{name}:/mount']}}\n");
+    }
+    let file = checkout.path().join("compose.yaml");
+    fs::write(&file, text).unwrap();
+    cluster.done(run(Command::new("git").args(["init", "--quiet"]).arg(checkout.path())));
+    let apply = ["apply", "--timeout=60s", "--settle=1s", file.to_str().unwrap()];
+    cluster.apply(SPEC);
+    cluster.ok(&apply);
+    cluster.ok(&["exec", "p/notes", "sh", "-c", "printf work > /mount/work"]);
+    let tasks = || cluster.json(&["ps", "p", "-o", "json"]);
+    let before: Vec<u32> = tasks().iter().map(pid).collect();
+
+    upgrade_under_load(&cluster, 8080);
+    let today = |arguments: &[&str]| {
+        cluster.done(run(Command::new(programs().join("rctl")).envs(cluster.lab.environment()).args(arguments)))
+    };
+    let output = today(&apply);
+    assert_eq!(Vec::from_iter(tasks().iter().map(pid)), before, "a container was restarted:\n{output}");
+    fs::write(checkout.path().join("notes/file"), "2").unwrap();
+    today(&apply);
+    assert_eq!(cluster.ok(&["exec", "p/notes", "cat", "/mount/file", "/mount/work"]), "2work");
+
+    // The release's manifest shows which directory has data.
+    today(&["rm", "--volumes", "p"]);
+    let left = today(&["volume", "ls", "-q"]);
+    assert!(left.starts_with("p_notes-") && left.lines().count() == 1, "{left}");
     cluster.down();
 }

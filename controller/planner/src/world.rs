@@ -21,7 +21,10 @@ use roster_model::{
     node::{Availability, Capacity, NodeDescription, NodeState},
     report::CopyRole,
     report::ServiceView,
-    spec::{Connection, FileSystem, NetworkSpec, RestartCondition, ServiceSpec, StackSpec, VolumeSpec},
+    spec::{
+        Connection, FileSystem, NetworkSpec, RestartCondition, ServiceSpec, StackSpec, VolumeSpec,
+        sent_files::SOURCE_LABEL,
+    },
     task::{Desired, Health, Readiness, Task, TaskReport, TaskState, TaskStatus},
     time::Timestamp,
 };
@@ -122,6 +125,12 @@ impl World {
         let name = anonymous_volume(&task.service, &task.slot);
         let written = task.node.iter().map(|node| (node.clone(), name.clone(), Some(is_written))).collect();
         self.apply(Command::NoteFindings { found: Findings { written, ..Findings::default() } })
+    }
+
+    /// The node of a project directory reports whether it has only the sent files.
+    pub fn report_project_directory(&mut self, name: &VolumeName, is_as_sent: bool) -> Outcome {
+        let as_sent = self.state.owner_of(name).iter().map(|(_, epoch)| (name.clone(), *epoch, is_as_sent)).collect();
+        self.apply(Command::NoteFindings { found: Findings { as_sent, ..Findings::default() } })
     }
 
     /// Records that the image is for these architectures.
@@ -320,10 +329,16 @@ pub fn stack_of(services: &[(&str, ServiceSpec)]) -> StackSpec {
     StackSpec { volumes, networks, ..StackSpec::of_services(service_id("x").stack, services) }
 }
 
-/// A volume whose name begins with `nfs` is remote, and so not tied to a node.
+/// A volume whose name begins with `nfs` is remote, and so not tied to a node. One that begins with `project` is a
+/// project directory.
 fn volume(name: &VolumeName) -> VolumeSpec {
     let remote = || FileSystem { kind: "nfs".to_owned(), options: String::new(), device: "files:/".to_owned() };
-    VolumeSpec { file_system: name.as_str().starts_with("nfs").then(remote), ..VolumeSpec::default() }
+    let label = name.as_str().starts_with("project").then(|| (SOURCE_LABEL.to_owned(), format!("./{name}")));
+    VolumeSpec {
+        file_system: name.as_str().starts_with("nfs").then(remote),
+        labels: label.into_iter().collect(),
+        ..VolumeSpec::default()
+    }
 }
 
 pub fn connection(network: &str) -> Connection {

@@ -32,6 +32,7 @@ mod operations;
 mod order;
 mod overlay;
 mod plain;
+mod project_directories;
 mod project_files;
 mod readiness;
 mod rebalance;

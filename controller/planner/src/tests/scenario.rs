@@ -38,6 +38,7 @@
 //! survey SERVICE NODE:PRESENCE...        what the nodes say they have at its pinned sources
 //! image-volumes SERVICE                  a node says that a replica has an anonymous volume
 //! written SLOT | unwritten SLOT          its node reports the state of its anonymous volume, which `move` takes as SLOT
+//! as-sent VOLUME true|false              its node reports whether the project directory has only the sent files
 //! overdue NODE | adopt SLOT NODE         the wait for the node's data ends; the replica returns to its data there
 //! architectures IMAGE NAME...            the CPU architectures that the image is found to be for
 //! image IMAGE downloading|missing|unreachable|present     what nodes find when they prepare it
@@ -196,6 +197,10 @@ impl Stage {
             ("move" | "revert" | "step", [name, option @ ..]) => self.move_volume(verb, name, option.first().copied()),
             ("written" | "unwritten", [slot]) => {
                 let outcome = self.world.report_volume(&self.current(slot), verb == "written");
+                self.tell(outcome);
+            }
+            ("as-sent", [name, value]) => {
+                let outcome = self.world.report_project_directory(&self.volume(name), *value == "true");
                 self.tell(outcome);
             }
             ("overdue", [name]) => self.command(Command::SetNodeOverdue { node: node_id(name) }),
@@ -469,6 +474,7 @@ impl Stage {
             Change::KeepEarlier { service } => format!("keep what the earlier version of {service} needs"),
             Change::ForgetPreparations { service } => format!("forget the preparations of {service}"),
             Change::Settle { service } => format!("settle {service}"),
+            Change::ReleaseVolume { volume } => format!("release volume {volume}"),
             Change::Balanced { service } => format!("{service} is balanced"),
         }
     }

@@ -77,6 +77,24 @@ fn the_guarantees_hold_after_each_kind_of_update() {
 }
 
 #[test]
+fn only_a_project_directory_with_data_waits_for_its_node() {
+    for fault in [NodeAction::PowerOff, NodeAction::ShutDown, NodeAction::Partition] {
+        let mut simulation = Simulation::new();
+        repair(&mut simulation);
+        for serving in [2, 0] {
+            let owner = simulation.hosts.running().find(|container| container.mounts_project()).unwrap().node.clone();
+            let owner = NODES.into_iter().find(|node| *node == owner.as_str()).unwrap();
+            perform(&mut simulation, Action::Node(owner, fault));
+            simulation.run(400);
+            assert_eq!(simulation.world.view("site").unwrap().up, serving, "{fault:?}");
+            repair(&mut simulation);
+            perform(&mut simulation, Action::WriteProjectFile);
+            simulation.run(0);
+        }
+    }
+}
+
+#[test]
 fn the_guarantees_hold_without_spare_replicas() {
     let update = |service| (Action::Apply { service, app: App::ExitsAtOnce, policy: Policy::Default }, 20);
     for node in NODES {

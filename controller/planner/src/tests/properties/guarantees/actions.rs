@@ -26,7 +26,7 @@ use roster_model::{
 };
 
 use super::{
-    hosts::{App, Hosts, PORT},
+    hosts::{App, Hosts, PORT, PROJECT},
     simulation::Simulation,
 };
 use crate::{
@@ -36,8 +36,8 @@ use crate::{
 
 /// `web` avoids nodes with the label `excluded`, `worker` has no probes, `limited` has `max_attempts`, `shard` has a
 /// volume for each replica and depends on `web`, and `db` has one volume and may be renamed to `pg`. `exporter`
-/// is global, and `migration` is a job that `limited` waits for.
-const SERVICES: [&str; 7] = ["web", "worker", "limited", "shard", "db", "exporter", "migration"];
+/// is global, and `migration` is a job that `limited` waits for. The replicas of `site` share a project directory.
+const SERVICES: [&str; 8] = ["web", "worker", "limited", "shard", "db", "exporter", "migration", "site"];
 const VOLUMES: [&str; 3] = ["data", "shard-1", "shard-2"];
 
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +50,8 @@ pub(super) enum Action {
     Rename,
     /// The file is applied and pruned while the profile of `worker` is not active.
     ApplyWithoutProfile,
+    /// A container writes to the project directory.
+    WriteProjectFile,
     RemoveStack,
     ReleaseBrake,
     /// All hosts lose power, and this one boots.
@@ -205,6 +207,7 @@ pub(super) fn action() -> impl Strategy<Value = Action> {
         1 => select(&[Action::Rename, Action::Rename, Action::ApplyWithoutProfile][..]),
         1 => prop_oneof![node().prop_map(Action::ColdStart), select(&[-7_200, 8_640_000][..]).prop_map(Action::ClockStep)],
         1 => select(&[Action::RemoveStack, Action::ReleaseBrake, Action::Rebalancing(false), Action::Rebalancing(true)][..]),
+        1 => select(&[Action::WriteProjectFile, Action::Volume(PROJECT, V::Move)][..]),
         1 => any::<bool>().prop_map(Action::ArmVariants),
         4 => (service(), for_service).prop_map(|(service, action)| Action::Service(service, action)),
         3 => (service(), 0..3_usize, for_replica).prop_map(|(service, index, action)| Action::Replica(service, index, action)),
@@ -216,7 +219,7 @@ pub(super) fn action() -> impl Strategy<Value = Action> {
 fn spec(service: &str, app: App, policy: Policy) -> ServiceSpec {
     let replicas = match service {
         "web" => 3,
-        "worker" | "shard" => 2,
+        "worker" | "shard" | "site" => 2,
         _ => 1,
     };
     let mut spec = ServiceSpec::of_image(app.image(), replicas);
@@ -234,6 +237,7 @@ fn spec(service: &str, app: App, policy: Policy) -> ServiceSpec {
             let target = source.clone();
             spec.task.mounts = vec![Mount::Bind { source, target, read_only: true, create_source: true, propagation }];
         }
+        "site" => spec.task.mounts = mount(PROJECT),
         "exporter" => spec.mode = Mode::Global,
         "migration" => (spec.job, spec.restart.condition) = (true, RestartCondition::OnFailure),
         "limited" => {
@@ -323,6 +327,14 @@ pub(super) fn perform(simulation: &mut Simulation, action: Action) {
             apply_file(simulation);
         }
         Action::ApplyWithoutProfile => apply_without_profile(simulation),
+        Action::WriteProjectFile => {
+            let node = simulation
+                .hosts
+                .running()
+                .find(|container| container.mounts_project())
+                .map(|writer| writer.node.clone());
+            simulation.hosts.data.extend(node.map(|node| (PROJECT.parse().unwrap(), node)));
+        }
         Action::RemoveStack => _ = simulation.world.apply(Command::RemoveStack { stack: service_id("web").stack }),
         Action::ReleaseBrake => _ = simulation.world.apply(Command::ReleaseBrake),
         Action::ColdStart(first) => {

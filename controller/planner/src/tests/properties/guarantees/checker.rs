@@ -77,7 +77,9 @@ impl Checker<'_> {
         let own = &replicas[&stopped.slot];
         let is_move = stopped.version == self.world.state.services[service].spec_version;
         let is_repair = !is_move && own.iter().filter(|it| it.exit.is_some() && it.stop.is_none()).count() >= 2;
-        if is_surplus(stopped) {
+        // The move of a volume stops all the replicas that share it.
+        let moves_together = stopped.mounts_project() && matches!(stopped.stop, Some((StopReason::Restarted, _)));
+        if is_surplus(stopped) || moves_together {
             return;
         }
         if matches!(stopped.stop, Some((StopReason::Updated, _))) {
@@ -115,7 +117,7 @@ impl Checker<'_> {
         };
         let down = replicas.values().filter(is_down).count();
         let parallelism = self.world.state.services[service].update_policy().parallelism as usize;
-        if stopped.volume.is_some() && parallelism == 1 && count >= 3 {
+        if stopped.volume.is_some() && !stopped.mounts_project() && parallelism == 1 && count >= 3 {
             let serving = self.serving(service);
             self.require(2 * serving > count || 2 * (serving + 1) <= count, "a database keeps its majority", service);
         }
@@ -188,14 +190,23 @@ impl Checker<'_> {
     pub(super) fn check_data(&self, new: &Container) {
         let service = &new.service;
         if let Some(volume) = &new.volume {
+            let has_data = self.hosts.data.get(volume).is_none_or(|node| *node == new.node);
+            self.require(has_data, "a container starts with its data", service);
+            if new.mounts_project() {
+                let mut others =
+                    self.hosts.containers.iter().filter(|other| other.mounts_project() && other.exit.is_none());
+                return self.require(
+                    others.all(|other| other.node == new.node),
+                    "a project directory is shared",
+                    service,
+                );
+            }
             let has_writer = self
                 .hosts
                 .containers
                 .iter()
                 .any(|it| it.volume == new.volume && (it.exit.is_none() || it.is_isolated && it.node == new.node));
             self.require(!has_writer, "a volume has one writer", service);
-            let has_data = self.hosts.data.get(volume).is_none_or(|node| *node == new.node);
-            self.require(has_data, "a container starts with its data", service);
             let record = &self.world.state.services[service];
             let is_fallback = record.is_held_as_failed() && new.version < record.spec_version;
             let last = self.hosts.containers.iter().rfind(|it| it.volume == new.volume && it.age > 0);

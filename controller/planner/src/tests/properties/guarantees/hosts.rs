@@ -29,6 +29,8 @@ const MIGRATION: u64 = 150;
 const READINESS_TIMEOUT: u64 = 120;
 
 pub(super) const PORT: ExposedPort = ExposedPort { port: 80, protocol: Protocol::Tcp };
+/// The volume of a writable project mount.
+pub(super) const PROJECT: &str = "project";
 pub(super) const BAD_NODE: &str = "b";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,6 +123,10 @@ pub(super) struct Container {
 }
 
 impl Container {
+    pub(super) fn mounts_project(&self) -> bool {
+        self.volume.as_ref().is_some_and(|volume| volume.as_str() == PROJECT)
+    }
+
     fn is_never_healthy(&self) -> bool {
         let is_on_bad_node = self.app == App::UnhealthyOnBadNode && self.node.as_str() == BAD_NODE;
         self.has_probes && (self.app == App::NeverHealthy || is_on_bad_node)
@@ -259,7 +265,7 @@ pub(super) struct Hosts {
     /// Oldest first. Those that have exited stay as long as their replica exists.
     pub(super) containers: Vec<Container>,
     pub(super) off: BTreeSet<NodeId>,
-    /// The node with each volume's current data.
+    /// The node with each volume's current data. [`PROJECT`] has none until a container writes to it.
     pub(super) data: BTreeMap<VolumeName, NodeId>,
     /// The services whose new containers exit at once, whatever their version.
     pub(super) broken: BTreeSet<ServiceId>,

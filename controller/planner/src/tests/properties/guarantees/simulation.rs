@@ -9,14 +9,14 @@ use roster_controller_core::state::{
 };
 use roster_model::{
     cause::Cause,
-    id::NodeId,
+    id::{NodeId, VolumeName},
     spec::ServiceSpec,
     task::{Desired, Task, TaskReport, TaskStatus},
 };
 
 use super::{
     checker::Checker,
-    hosts::{App, Container, Hosts},
+    hosts::{App, Container, Hosts, PROJECT},
 };
 use crate::{VolumeGroup, world::World};
 
@@ -85,7 +85,8 @@ impl Simulation {
             if can_copy && !waits && self.world.advance_move(volume, None) == Outcome::Applied {
                 has_changed = true;
                 self.check_stops(&before);
-                if moved.phase == MovePhase::Switching {
+                let has_data = volume.as_str() != PROJECT || self.hosts.data.contains_key(volume);
+                if moved.phase == MovePhase::Switching && has_data {
                     self.hosts.data.insert(volume.clone(), moved.to.clone());
                 }
             }
@@ -144,7 +145,15 @@ impl Simulation {
                 has_reported |= self.world.apply(Command::Report { node: node.clone(), reports }) == Outcome::Applied;
             }
         }
-        has_reported
+        self.report_project_directory() || has_reported
+    }
+
+    fn report_project_directory(&mut self) -> bool {
+        let (state, name) = (&self.world.state, PROJECT.parse::<VolumeName>().unwrap());
+        let is_as_sent = !self.hosts.data.contains_key(&name);
+        state.owner_of(&name).is_ok_and(|(node, _)| !self.hosts.off.contains(node))
+            && state.volumes.get(&name).is_some_and(|volume| volume.has_data() && volume.is_as_sent != is_as_sent)
+            && self.world.report_project_directory(&name, is_as_sent) == Outcome::Applied
     }
 
     fn run_task(&mut self, task: &Task, node: &NodeId) -> Option<TaskReport> {
@@ -218,6 +227,7 @@ impl Simulation {
             .volume
             .clone()
             .filter(|_| !matches!(container.app, App::NeverStarts | App::MissingImage) && container.stop.is_none())
+            && !container.mounts_project()
         {
             self.hosts.data.insert(volume, node.clone());
         }
