@@ -360,7 +360,7 @@ Examples:
 
     /// Remove stacks, services or containers
     #[command(after_help = "\
-Volumes are kept, and a later apply reuses their data.
+Volumes are kept, and a later apply reuses their data. Even -v keeps a project directory that a container wrote to.
 
 Examples:
   rctl rm hello          the whole stack

@@ -54,7 +54,8 @@ drained, and the tasks move as soon as they can. Ctrl-C only stops the wait.
 
 A replica with a named volume stays, unless --volumes moves the volumes too, one after another as `rctl volume move` \
 does. A single replica with a writable bind mount stays if no other node has its files. Anonymous volumes with \
-data move with their replicas. A container with `restart: \"no\"` runs to completion.
+data move with their replicas, and so do project directories that no container wrote to. A container with \
+`restart: \"no\"` runs to completion.
 
 Examples:
   rctl node drain vm1

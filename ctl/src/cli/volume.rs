@@ -62,7 +62,8 @@ Examples:
     /// Remove the volumes that no service uses
     #[command(after_help = "\
 Removes only anonymous volumes; with --all, also named volumes, except unknown ones. The volumes of stopped services \
-and containers, and of replicas that were scaled away, count as used.
+and containers, and of replicas that were scaled away, count as used. A project directory that a container wrote to is \
+kept.
 
 Examples:
   rctl volume prune
