@@ -1,5 +1,8 @@
 //! Ordinary Compose files that mount their project's files, on hosts that each have their own disk.
 
+mod django;
+mod edits;
+
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -49,7 +52,27 @@ impl Site {
     }
 
     fn rctl_in(&self, checkout: &Path, arguments: &[&str]) -> Output {
-        self.cluster.rctl_command(arguments).current_dir(checkout).output().unwrap().into()
+        let cache = self.home.path().join("cache");
+        self.cluster.rctl_command(arguments).env("XDG_CACHE_HOME", cache).current_dir(checkout).output().unwrap().into()
+    }
+
+    #[track_caller]
+    fn ok(&self, arguments: &[&str]) -> Output {
+        let output = self.rctl_in(&self.checkout(), arguments);
+        assert_eq!(output.code, 0, "{output:?}");
+        output
+    }
+
+    #[track_caller]
+    fn git(&self, arguments: &[&str]) {
+        let mut git = Command::new("git");
+        git.env("GIT_CONFIG_GLOBAL", "/dev/null").args(["-c", "user.name=Test", "-c", "user.email=test@example.com"]);
+        lab::run(git.args(arguments).current_dir(self.checkout())).unwrap();
+    }
+
+    fn commit(&self) {
+        self.git(&["add", "--all"]);
+        self.git(&["commit", "--message=Change"]);
     }
 
     fn try_apply(&self, options: &[&str]) -> Output {
@@ -160,7 +183,7 @@ fn an_ordinary_application_works_from_a_machine_that_is_no_node() {
     cluster.ok(&["node", "pause", "h1"]);
     let applied = site.apply();
     cluster.ok(&["node", "activate", "h1"]);
-    assert!(applied.stderr.contains("./site is copied to volume shop_site-"), "{applied:?}");
+    assert!(applied.stderr.contains("./site is stored in volume shop_site-"), "{applied:?}");
     assert!(applied.stderr.contains("/migrations is sent for /migrations"), "{applied:?}");
     site.until_page("index.html", "version 1");
     site.until_page("items", "seed\nfirst");
@@ -213,7 +236,7 @@ fn an_ordinary_application_works_from_a_machine_that_is_no_node() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_copy_keeps_what_containers_wrote_through_conflicts_rollbacks_moves_and_removal() {
+fn a_stored_directory_keeps_what_containers_wrote_through_conflicts_rollbacks_moves_and_removal() {
     let site = Site::new(|_| {});
     let (cluster, checkout) = (&site.cluster, site.checkout());
     let file = format!("name: shop\nservices:\n  web: {{{SLEEPER}, volumes: ['./app:/app']}}\n");
@@ -227,9 +250,10 @@ fn a_copy_keeps_what_containers_wrote_through_conflicts_rollbacks_moves_and_remo
 
     write(&checkout, &[("app/code", "2"), ("app/settings", "2")]);
     let refused = site.try_apply(&[]);
-    assert!(refused.code == 1 && refused.stderr.contains("rctl cp web:/app/settings"), "{refused:?}");
+    assert!(refused.code == 1 && refused.stderr.contains("rctl fetch --overwrite"), "{refused:?}");
     assert_eq!(content(), "1cu");
-    assert_eq!(site.rctl_in(&checkout, &["cp", "web:/app/settings", "app/settings"]).code, 0);
+    assert_eq!(site.rctl_in(&checkout, &["fetch"]).code, 1);
+    assert_eq!(site.ok(&["fetch", "--overwrite", "app/settings"]).stdout, "change ./app/settings\n");
     site.apply();
     assert_eq!(content(), "2cu");
 
@@ -268,6 +292,7 @@ fn replicas_run_only_where_the_files_are() {
     for host in ["h1", "h2", "h3"] {
         write(&site.on_host(host), &[("uploads/.gitkeep", "")]);
     }
+    write(&site.on_host("h3"), &[("uploads/earlier", "")]);
     site.apply();
     site.shell("writer", "echo photo > /uploads/photo");
     cluster.ok(&["scale", "--settle=1s", "reader=3", "writer=3"]);
@@ -296,7 +321,7 @@ fn replicas_run_only_where_the_files_are() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_directory_above_a_created_source_is_data_only_if_it_has_no_files_of_its_own() {
+fn a_mount_above_a_stored_directory_shows_its_data_unless_it_is_the_project() {
     let site = Site::new(|_| {});
     let checkout = site.checkout();
     let first = format!("name: shop\nservices:\n  db: {{{SLEEPER}, volumes: ['./volumes/db:/data']}}\n");
@@ -323,7 +348,7 @@ fn a_directory_above_a_created_source_is_data_only_if_it_has_no_files_of_its_own
 
 #[test]
 #[ignore = "needs root"]
-fn no_first_copy_is_made_unasked_while_a_node_may_have_the_data() {
+fn nothing_is_stored_unasked_while_a_node_may_have_the_data() {
     let site = Site::new(|cluster| cluster.configure(heartbeat::SETTING, heartbeat::DEFAULT));
     let checkout = site.checkout();
     let file = format!("name: shop\nservices:\n  db: {{{SLEEPER}, volumes: ['./data:/data']}}\n");

@@ -1,0 +1,119 @@
+//! Each command gives a container the checkout's files, or says that it does not.
+
+use std::os::unix::fs::{PermissionsExt, chown};
+
+use super::*;
+
+#[track_caller]
+fn assert_mentions(output: &Output, text: &str) {
+    assert!(output.stderr.contains(text), "{text:?} is not in {output:?}");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn commands_use_the_edits_or_say_that_they_do_not() {
+    let site = Site::new(|_| {});
+    let checkout = site.checkout();
+    let file = format!(
+        "services:\n  web: {{{SLEEPER}, volumes: ['./app:/app', './conf:/conf:ro']}}\n  \
+         worker: {{{SLEEPER}, volumes: ['./app:/app']}}\n"
+    );
+    write(&checkout, &[("compose.yaml", &file), ("app/code", "1"), ("app/old", ""), ("conf/main", "a")]);
+    git_init(&checkout);
+    for host in ["h1", "h2", "h3"] {
+        write(&site.on_host(host), &[("conf/main", "of an old clone")]);
+    }
+    site.apply();
+    let read = |command: &[&str]| site.ok(&[command, &["web", "cat", "/app/code", "/conf/main"]].concat());
+    let same = read(&["exec"]);
+    assert!(same.stdout == "1a" && !same.stderr.contains("differs"), "{same:?}");
+
+    write(&checkout, &[("app/code", "2"), ("conf/main", "b")]);
+    for old in [read(&["exec"]), read(&["run", "--rm"])] {
+        assert_eq!(old.stdout, "1a");
+        assert_mentions(&old, "differs from the deployed ./app, ./conf");
+    }
+    assert_eq!(read(&["run", "--rm", "--build"]).stdout, "2b");
+    write(&checkout, &[("app/code", "1"), ("conf/main", "a")]);
+    site.apply();
+    assert_eq!(read(&["exec"]).stdout, "1a");
+
+    lab::run(Command::new("chown").args(["-R", "1234"]).arg(checkout.join("app"))).unwrap();
+    site.ok(&["plan"]);
+
+    fs::rename(checkout.join("app/old"), checkout.join("app/new")).unwrap();
+    write(&checkout, &[("conf/main", "c")]);
+    let applied = site.apply();
+    for line in ["add ./app/new", "delete ./app/old", "change ./conf/main", "all replicas of web, worker at once"] {
+        assert_mentions(&applied, line);
+    }
+    assert_mentions(&site.ok(&["rollout", "undo", "--settle=1s", "web"]), "also change for shop/worker");
+
+    assert_eq!(site.ok(&["run", "--rm", "-v", "./conf:/c:ro", "roster-hello", "cat", "/c/main"]).stdout, "c");
+    assert_mentions(&site.ok(&["run", "--rm", "-v", "./app:/app", "roster-hello", "true"]), "does not get the files");
+    site.cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn empty_missing_and_ignored_sources_are_stored_and_no_database_is_mixed() {
+    let site = Site::new(|_| {});
+    let checkout = site.checkout();
+    let file = format!(
+        "name: shop\nservices:\n  web: {{{SLEEPER}, user: '1000', \
+         volumes: ['./dist:/dist', './data:/data', './src:/src', './missing:/missing']}}\n"
+    );
+    write(&checkout, &[("compose.yaml", &file), (".gitignore", "dist\n"), ("dist/page", "p"), ("data/.gitkeep", "")]);
+    write(&checkout, &[("src/app.db", "empty"), ("src/photo.jpg", "j")]);
+    chown(checkout.join("data"), Some(1000), None).unwrap();
+    git_init(&checkout);
+    site.commit();
+    assert_mentions(&site.apply(), "/dist starts without them");
+    site.shell("web", "printf l > /data/log");
+    site.ok(&["exec", "-u0", "web", "sh", "-c", "printf r | tee /missing/rows /src/app.db"]);
+
+    write(&checkout, &[("data/input", "i"), ("src/utils", "u"), ("src/app.db-wal", "local")]);
+    let refused = site.try_apply(&[]);
+    assert!(refused.code == 1 && refused.stderr.contains("applied: ./src/app.db-wal."), "{refused:?}");
+    write(&checkout, &[(".gitignore", "dist\n*.jpg\n*-wal\n")]);
+    site.git(&["rm", "--cached", "src/photo.jpg"]);
+    fs::set_permissions(checkout.join("src"), fs::Permissions::from_mode(0o777)).unwrap();
+    site.ok(&["apply", "--settle=1s", "--send-files"]);
+    let content = || site.shell("web", "touch /src/new && cat /dist/* /data/* /missing/* /src/*");
+    assert_eq!(content(), "pilrrju");
+
+    site.ok(&["rm", "shop"]);
+    let moved = site.home.path().join("elsewhere");
+    fs::rename(&checkout, &moved).unwrap();
+    write(&moved, &[("dist/page", "not sent again")]);
+    assert_eq!(site.rctl_in(&moved, &["apply", "--settle=1s", "--send-files"]).code, 0);
+    assert_eq!(content(), "pilrrju");
+    site.cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_seed_follows_constraints_and_read_only_mounts_leave_an_unwritten_directory() {
+    let site = Site::new(|_| {});
+    let checkout = site.checkout();
+    let file = |mode: &str, more: &str| {
+        format!(
+            "services:\n  proxy: {{{SLEEPER}, volumes: ['./conf:/conf:{mode}']}}\n  db: {{{SLEEPER}, \
+             volumes: ['./db:/db:{mode}'{more}], deploy: {{placement: {{constraints: [node.hostname == h3]}}}}}}\n"
+        )
+    };
+    write(&checkout, &[("compose.yaml", &file("rw", "")), (".gitignore", "db\n"), ("conf", "c"), ("db/table", "seed")]);
+    write(&checkout, &[("own/code", "new")]);
+    write(&site.on_host("h3"), &[("own/code", "old")]);
+    git_init(&checkout);
+    site.ok(&["apply", "--settle=1s", "--send-files"]);
+    site.shell("db", "printf rows > /db/more");
+
+    write(&checkout, &[("compose.yaml", &file("ro", ", './own:/own'"))]);
+    assert_mentions(&site.apply(), "differ from this checkout: ./own/code");
+    assert_eq!(site.shell("db", "cat /db/table /db/more"), "seedrows");
+    site.ok(&["scale", "--settle=1s", "proxy=3"]);
+    let replicas = site.tasks("proxy");
+    assert!(replicas.iter().any(|task| node(task) != node(&replicas[0])), "{replicas:?}");
+    site.cluster.down();
+}
