@@ -239,10 +239,11 @@ impl ProjectFiles {
         for project in self.bound.iter().filter(|project| compared.insert(&project.mount.source)) {
             report::warn_of_other_files(project, &self.cluster, nodes).await;
         }
-        if !quiet {
-            let reachable = self.updates.iter().filter(|update| !update.previews.is_empty());
-            let mounts = Vec::from_iter(reachable.flat_map(|update| update.mounts.clone()));
-            notes::mention_fetch(&mounts, &loaded.stack, nodes).await;
+    }
+
+    pub(super) async fn mention_fetch(&self, loaded: &Loaded) {
+        if let Some(nodes) = &self.nodes {
+            notes::mention_fetch(&self.stored, &loaded.stack, nodes).await;
         }
     }
 

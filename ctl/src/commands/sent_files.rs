@@ -179,7 +179,7 @@ impl SentFiles {
             let header = wire::LoadImageHeader { nodes: Vec::new(), on_demand: true, import: None };
             match image_archive::load(&mut client, header, image.archive.clone()).await {
                 Ok(problems) => warn_of(&problems),
-                Err(Error::Refused(reason)) => {
+                Err(Error::Refused(reason) | Error::Unavailable(reason)) => {
                     return Err(Error::Refused(format!("cannot send {}: {reason}", image.source.display())));
                 }
                 Err(error) => return Err(error),

@@ -44,6 +44,10 @@ pub(crate) struct FetchedFile {
 }
 
 impl Fetched {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn files(&self) -> impl Iterator<Item = &FetchedFile> {
         self.0.values()
     }

@@ -10,6 +10,7 @@ use std::{
     io,
     os::unix::{ffi::OsStrExt, fs::MetadataExt},
     path::{Path, PathBuf},
+    time::{Duration, UNIX_EPOCH},
 };
 
 use roster_model::spec::sent_files::{ENTRY, is_never_sent};
@@ -25,6 +26,8 @@ use crate::{
 const MAX_MIB: u64 = 100;
 /// The size of a tar header. It counts towards the limit, which thus also bounds the number of files.
 const HEADER_SIZE: u64 = 512;
+/// The resolution of the coarsest file systems.
+const MAX_TIMESTAMP_STEP: Duration = Duration::from_secs(2);
 
 /// The files of a source, sorted by name, each directory before its contents. Their contents are not read yet.
 #[derive(Debug)]
@@ -70,7 +73,7 @@ impl Files {
         Ok(Self { source: source.to_owned(), files })
     }
 
-    /// A digest of the names, sizes and times, which changes with every edit.
+    /// A digest of the names, modes, sizes and times, which changes with every edit.
     pub fn stamp(&self) -> String {
         let mut hash = Sha256::new();
         for (path, metadata) in &self.files {
@@ -79,8 +82,18 @@ impl Files {
             let times = if metadata.is_dir() { [0, 0] } else { [metadata.ctime(), metadata.ctime_nsec()] };
             times.iter().for_each(|time| hash.update(time.to_be_bytes()));
             hash.update(size(metadata).to_be_bytes());
+            hash.update(metadata.mode().to_be_bytes());
         }
         hex::encode(hash.finalize())
+    }
+
+    /// Whether a file has changed so recently that another edit could leave [`Self::stamp`] as it is.
+    pub fn has_recent_change(&self) -> bool {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        self.files.iter().any(|(_, metadata)| {
+            let changed = Duration::from_secs(metadata.ctime().unsigned_abs());
+            !metadata.is_dir() && now < changed + MAX_TIMESTAMP_STEP
+        })
     }
 
     pub fn list(&self) -> Result<Listing, Error> {

@@ -69,6 +69,12 @@ impl Remote<'_> {
         Ok((decode_records(response.files)?, response.merged_images))
     }
 
+    /// Whether this image is the last that each service has merged.
+    pub async fn has_merged_only(&self, image: &str) -> Result<bool, Error> {
+        let merged = self.collect(Operation::Recorded, Vec::new()).await?.merged_images;
+        Ok(!merged.is_empty() && merged.values().all(|other| other == image))
+    }
+
     /// The paths as they were last merged.
     pub(crate) async fn recorded(&self, paths: &BTreeSet<PathBuf>) -> Result<Listing, Error> {
         self.for_paths(Operation::Recorded, paths).await

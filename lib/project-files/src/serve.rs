@@ -38,7 +38,8 @@ pub fn stored_directory(volume: &Path, request: ProjectFilesRequest, send: Sende
         }
         Operation::Recorded => {
             let directory = open()?;
-            send_files(paths.iter().filter_map(|path| Some(encode(path, &directory.recorded(path)?))), send)
+            send_files(paths.iter().filter_map(|path| Some(encode(path, &directory.recorded(path)?))), send)?;
+            send(ProjectFilesResponse { merged_images: directory.merged_images().collect(), ..Default::default() })
         }
         Operation::Inspect => send_listing(&Tree::open(volume, &subpath)?.entries(&paths)?, send),
         Operation::Scan => send_listing(&open()?.scan(&paths)?, send),

@@ -128,9 +128,9 @@ impl StoredDirectory {
         self.manifest.write(&self.volume)?;
         self.carry_out(&actions, &wanted, source)?;
         self.record_provider(&wanted)?;
-        if key.starts_with(ONE_OFF_PREFIX) {
-            self.manifest.images.retain(|key, _| !key.starts_with(ONE_OFF_PREFIX));
-        }
+        // A one-off task does not restart, so its key is needed only while its files are the latest.
+        let suffix = format!(" {}", self.subpath.display());
+        self.manifest.images.retain(|key, _| !(key.starts_with(ONE_OFF_PREFIX) && key.ends_with(&suffix)));
         self.manifest.images.insert(key, files.image.clone());
         self.manifest.is_merging = false;
         // The files go first: a file that the manifest has but the disk lacks would count as deleted by a container.

@@ -97,6 +97,9 @@ impl Sources {
         };
         project.pack(loaded, &mut sent, consent).await?;
         project.report(loaded, &sent, quiet).await;
+        if purpose == Purpose::Plan {
+            project.mention_fetch(loaded).await;
+        }
         project.choose_seeds(loaded, consent).await?;
         let choices = Choices { unnamed: purpose == Purpose::Plan, ..Choices::default() };
         build_services(&mut loaded.stack, &loaded.builds, &choices, quiet, options).await?;

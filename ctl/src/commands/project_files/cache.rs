@@ -21,6 +21,8 @@ pub(super) struct Comparison {
     pub(super) source_digest: String,
     pub(super) image: String,
     pub(super) image_digest: String,
+    /// A stamp, and an image that certainly has the same contents and modes.
+    pub(super) packed: Option<(String, String)>,
 }
 
 /// `None` if the user has no cache directory.

@@ -49,6 +49,10 @@ impl NodeFiles {
         optional(self.remote(Location::Image(id.to_owned()), "").list()).await.ok()
     }
 
+    pub(super) async fn has_image(&self, id: &str, node: &str) -> bool {
+        optional(self.remote(Location::Image(id.to_owned()), node).inspect(&["".into()].into())).await.is_ok()
+    }
+
     fn remote(&self, location: Location, node: &str) -> Remote<'_> {
         let location =
             wire::ProjectFilesRequest { location: Some(location), node: node.to_owned(), ..Default::default() };

@@ -37,7 +37,7 @@ use crate::{
 };
 
 /// A comparison that takes longer continues while the command runs, and its note follows the command's output.
-const MAX_DELAY: Duration = Duration::from_millis(30);
+const MAX_DELAY: Duration = Duration::from_millis(15);
 /// A node that has just failed must not keep a command from ending.
 const TIMEOUT: Duration = Duration::from_secs(5);
 

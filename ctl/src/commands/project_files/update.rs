@@ -39,7 +39,7 @@ use crate::{
 const FILES_PER_CHECK: usize = 2000;
 
 /// One source, with its mounts in the services that are applied.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Update {
     /// Never empty.
     pub(super) mounts: Vec<StoredMount>,
@@ -75,17 +75,16 @@ impl Packer<'_> {
         let mount_points = BTreeSet::from_iter(mounts.iter().flat_map(|mount| mount.mount_points.clone()));
         let left_out = &ignored | &mount_points;
         let files = Files::find(source, &left_out)?;
+        let (stamp, is_stamp_reliable) = (files.stamp(), !files.has_recent_change());
+        let is_new = !self.cluster.volumes.contains_key(&first.volume);
+        let mut update = Update { mounts, is_new, ignored, ..Update::default() };
+        if let Some(image) = self.unchanged_image(&update, &stamp).await {
+            update.mounts.iter().for_each(|mount| self.assign(mount, &image));
+            return Ok(update);
+        }
         let layer = files.pack(None, &mount_points)?;
         let is_empty = !listing::has_content(&layer.listing);
-        let mut update = Update {
-            mounts,
-            is_new: !self.cluster.volumes.contains_key(&first.volume),
-            is_changed: false,
-            is_ignored: is_empty && !ignored.is_empty() && has_content(source).unwrap_or(source.exists()),
-            ignored,
-            keeps_earlier_files: false,
-            previews: BTreeMap::new(),
-        };
+        update.is_ignored = is_empty && !update.ignored.is_empty() && has_content(source).unwrap_or(source.exists());
         if update.is_new && is_writable && source == first.root {
             self.confirm_new(&first, is_empty)?;
         }
@@ -93,10 +92,10 @@ impl Packer<'_> {
         let ids = self.choose_images(&mut update, &image.id, &layer).await;
         self.compare(&mut update, &layer, &left_out).await?;
         let digest = content_digest(&layer.listing);
-        let mut comparison = Comparison { ignored: left_out, stamp: files.stamp(), ..Comparison::default() };
+        let mut comparison = Comparison { ignored: left_out, stamp, ..Comparison::default() };
         (comparison.source_digest, comparison.image_digest) = (digest.clone(), digest);
         for (mount, mut id) in update.mounts.iter().zip(ids) {
-            let SentMount { service, target, .. } = &mount.project.mount;
+            let service = &mount.project.mount.service;
             // After `run --build` or another service's undo, the directory has other files than the service's image. A
             // service merges each image only once, so it needs the same files under a new ID.
             let has_drifted = |preview: &Preview| {
@@ -108,15 +107,41 @@ impl Packer<'_> {
             } else if id == image.id {
                 self.sent.add(image.clone());
             }
-            comparison.image.clone_from(&id);
-            if let Some(spec) = self.stack.services.get_mut(service) {
-                spec.task.volume_files.insert(target.clone(), VolumeFiles { image: id, service: service.clone() });
-            }
+            self.assign(mount, &id);
+            comparison.image = id;
         }
         if !is_empty {
+            comparison.packed = is_stamp_reliable.then(|| (comparison.stamp.clone(), comparison.image.clone()));
             comparison.save(source);
         }
         Ok(update)
+    }
+
+    fn assign(&mut self, mount: &StoredMount, image: &str) {
+        let SentMount { service, target, .. } = &mount.project.mount;
+        if let Some(spec) = self.stack.services.get_mut(service) {
+            let files = VolumeFiles { image: image.to_owned(), service: service.clone() };
+            spec.task.volume_files.insert(target.clone(), files);
+        }
+    }
+
+    /// The deployed image, if it is known to match both the source and the directory. No file must then be read.
+    async fn unchanged_image(&self, update: &Update, stamp: &str) -> Option<String> {
+        let first = update.mount();
+        let (packed_stamp, image) = CacheFile::comparison(first.source()).read::<Comparison>().packed?;
+        let is_deployed = |mount: &StoredMount| {
+            self.cluster.deployed_mount(&mount.project.mount) == Some(&mount.mount())
+                && self.cluster.deployed_image(&mount.project.mount) == Some(&image)
+                && mount.mount_points.is_empty()
+        };
+        let [node] = &self.cluster.volumes.get(&first.volume)?[..] else { return None };
+        let is_unchanged = packed_stamp == stamp
+            && first.source() == first.root
+            && update.mounts.iter().all(is_deployed)
+            && CacheFile::fetched(first).read::<Fetched>().is_empty()
+            && optional(self.nodes.stored(first, node).has_merged_only(&image)).await.unwrap_or(false)
+            && self.nodes.has_image(&image, node).await;
+        is_unchanged.then_some(image)
     }
 
     fn confirm_new(&self, mount: &StoredMount, is_empty: bool) -> Result<(), Error> {
