@@ -80,3 +80,15 @@ fn a_kill_is_a_warning_and_a_longer_grace_period_applies_at_once() {
     assert!(warnings.contains("worker.2 was killed") && !warnings.contains("worker.1 was killed"), "{warnings}");
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_replica_that_was_scaled_away_delays_no_new_one() {
+    let cluster = TestCluster::up(1, 1);
+    cluster.apply(&workers(2, "5m"));
+    cluster.ok(&["scale", "--detach", "worker=1"]);
+    until_file_exists(&cluster, "worker.2", "/stopping");
+    cluster.ok(&["scale", "--detach", "worker=2"]);
+    cluster.until_tasks("a new replica beside the stopping one", 3, |task| task["state"] == "Running");
+    cluster.down();
+}

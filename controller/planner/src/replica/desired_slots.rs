@@ -1,8 +1,10 @@
 //! The slots that a service should have now.
 //!
-//! New replicas get the lowest free numbers. When scaling down, replicas that are not running go first, then the
-//! highest numbers. The remaining replicas keep their names, so there may be gaps. A service with a volume for each
-//! replica always loses its highest numbers, so that its count alone says which volumes are in use.
+//! New replicas get the lowest free numbers, and skip those of replicas that are still stopping after a scale-down.
+//!
+//! When scaling down, replicas that are not running go first, then the highest numbers. The remaining replicas keep
+//! their names, so there may be gaps. A service with a volume for each replica always loses its highest numbers, so
+//! that its count alone says which volumes are in use.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -11,10 +13,11 @@ use roster_model::{
     cause::StopReason,
     id::{NodeId, ServiceId, Slot},
     node::{Availability, NodeState},
+    spec::{NetworkMode, TaskSpec, placeholders},
     task::{Desired, Task, TaskState},
 };
 
-use super::{condition::ReplicaCondition, record::Replica, restart};
+use super::{condition::ReplicaCondition, record::Replica, replacement, restart};
 use crate::{clock::Clock, locality::placement};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,7 +123,8 @@ fn chosen(
         Some(DesiredSlots::Replicas(numbers)) => Some(numbers),
         _ => None,
     };
-    let is_within = of_partner.is_none() && highest.is_none_or(|highest| highest <= count);
+    let skipped = stopping_numbers(state, service, count);
+    let is_within = of_partner.is_none() && skipped.is_empty() && highest.is_none_or(|highest| highest <= count);
     if is_within || service.spec.task.has_volume_templates() {
         return DesiredSlots::First(count);
     }
@@ -131,13 +135,38 @@ fn chosen(
         .collect();
     standing.sort_unstable();
     let mut numbers: BTreeSet<u32> = standing.into_iter().map(|(_, number)| number).take(count as usize).collect();
-    for free in of_partner.into_iter().flatten().copied().chain(1..) {
+    for free in of_partner.into_iter().flatten().copied().chain((1..).filter(|number| !skipped.contains(number))) {
         if numbers.len() >= count as usize {
             break;
         }
         numbers.insert(free);
     }
     DesiredSlots::Replicas(numbers)
+}
+
+/// The replicas that are still stopping after a scale-down, and that a new replica can run next to. For any other, the
+/// new one takes its number, and so waits for its exit.
+fn stopping_numbers(state: &ClusterState, service: &Service, count: u32) -> BTreeSet<u32> {
+    let must_wait = |spec: &TaskSpec| {
+        replacement::is_alone(spec)
+            || spec.network == NetworkMode::Host
+            || count == 1 && replacement::writes_shared_data(spec)
+            // The number may be the replica's identity, as for a shard.
+            || spec.environment.values().chain(&spec.hostname).any(|text| placeholders::has_any(text))
+    };
+    let mut numbers = BTreeSet::new();
+    for (slot, tasks) in state.tasks_now(&service.id).unsteady() {
+        if let Some(task) = tasks.iter().rfind(|task| !task.status.state.is_terminal())
+            && task.desired == Desired::Stop(StopReason::ScaledDown)
+            && !service.spec.is_job()
+            && !service.has_anonymous_volumes()
+            && !must_wait(service.task_spec())
+            && state.task_spec(task).is_some_and(|spec| !must_wait(spec))
+        {
+            numbers.extend(number(slot));
+        }
+    }
+    numbers
 }
 
 /// The replicas with the highest rank are removed first. `None` for one that was already scaled down or removed.

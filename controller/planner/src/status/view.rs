@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
-    cause::Cause,
+    cause::{Cause, StopReason},
     id::{ServiceId, Slot},
     report::{RolloutHold, ServiceView},
     service_state::{Assessment, Blocked},
@@ -173,7 +173,8 @@ fn count_slot(state: &ClusterState, service: &Service, slot: &Slot, view: &mut S
         view.converged = false;
         return;
     };
-    let up = state.tasks_in(&service.id, slot).any(|task| state.is_up(task));
+    let is_scaled_away = |task: &Task| task.desired == Desired::Stop(StopReason::ScaledDown);
+    let up = state.tasks_in(&service.id, slot).any(|task| state.is_up(task) && !is_scaled_away(task));
     let updated = task.spec_version == service.spec_version;
     let finished = updated && is_finished(state, service, task);
     let alone = state.tasks_in(&service.id, slot).filter(|task| !task.status.state.is_terminal()).count() <= 1;
