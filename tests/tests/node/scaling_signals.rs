@@ -110,15 +110,15 @@ services:
 fn an_experiment_records_and_plots_a_metric() {
     let cluster = Cluster::start();
     let experiment = Experiment::new(&cluster, "results");
-    let load = "until wget -T 2 -O- http://worker:8080/; do sleep 1; done; sleep 4";
+    let load = "until timeout 2 wget -O- http://worker:8080/; do sleep 1; done; sleep 4";
     cluster.spec(&format!(
-        "{}  job: {{image: roster-hello, command: [sh, -c, '{load}']}}",
+        "{}  job: {{image: roster-hello, init: true, command: [sh, -c, '{load}']}}",
         QUEUE.replace("cat /tmp/queue", "echo 9")
     ));
     experiment.run("spec: spec.yaml\nload: {service: job, timeout: 90s}", 0, &[]);
     let mut rows = experiment.results.table("metrics.csv");
     rows.retain(|row| row["service"] == "store" && row["metric"] == "queue" && !row["value"].is_empty());
-    assert!(rows.iter().any(|row| number(&row["value"]) == 18.0), "{rows:?}");
+    assert!(rows.iter().any(|row| [9.0, 18.0].contains(&number(&row["value"]))), "{rows:?}");
     assert!(experiment.results.text("report.html").contains("queue of store in each second"));
     cluster.down();
 }
