@@ -29,7 +29,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use roster_model::spec::{Autoscale, MILLI, Measure, Thousandths};
 
-use self::slowdown::SlowdownDetector;
+use self::slowdown::{Slowdown, SlowdownDetector};
 use crate::leader::usage::TASK_WINDOW;
 
 /// Interval between samples. Metrics are at most this old.
@@ -87,6 +87,14 @@ struct Sample {
     total: u64,
     /// The replicas whose load is not known.
     unknown: u32,
+    slowdown: Option<Slowdown>,
+}
+
+impl Sample {
+    /// The load, or during a slowdown the higher one that the clients ask for.
+    fn demand(&self, target: u64) -> u64 {
+        self.total.max(self.slowdown.map_or(0, |slowdown| slowdown.load(target)))
+    }
 }
 
 impl Samples {
@@ -106,7 +114,7 @@ impl Samples {
         if autoscale.measure == Measure::Requests && unknown == 0 {
             self.slowdown.observe(load.total, load.in_flight);
         }
-        self.recent.push_front(Sample { at: now, total: load.total, unknown });
+        self.recent.push_front(Sample { at: now, total: load.total, unknown, slowdown: self.slowdown.current() });
         let in_delay = self
             .recent
             .iter()
@@ -129,12 +137,14 @@ impl Samples {
         let unknown = self.recent.iter().take(in_delay).map(|sample| sample.unknown).max()?;
         let mut to = within_bounds(autoscale, level.div_ceil(autoscale.target.max(1)).saturating_add(unknown.into()));
         let mut why = words(autoscale, level, Some(autoscale.down_after));
-        if let Some(slowdown) = self.slowdown.current() {
-            let kept = within_bounds(autoscale, slowdown.replicas(autoscale.target)).min(replicas);
+        if let Some(slowdown) = self.recent.iter().find_map(|sample| sample.slowdown) {
+            let demands = Vec::from_iter(self.recent.iter().map(|sample| sample.demand(autoscale.target)));
+            let needed = sustained_load(&demands, in_delay)?.div_ceil(autoscale.target.max(1));
+            let kept = within_bounds(autoscale, needed).min(replicas);
             if kept > to {
                 let reason = format!("{kept} replicas are kept, because {slowdown}");
                 (to, why) = (kept, format!("{why}; {reason}"));
-                self.held_because = Some(reason);
+                self.held_because = self.slowdown.current().map(|_| reason);
             }
         }
         if to >= replicas {

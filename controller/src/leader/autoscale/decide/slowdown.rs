@@ -65,9 +65,9 @@ impl Slowdown {
         }
     }
 
-    /// The replicas that the demand needs. More than one for each request in flight would be idle.
-    pub(super) fn replicas(self, target: u64) -> u64 {
-        self.demand().div_ceil(target.max(1)).min(self.now.in_flight / MILLI)
+    /// The load to keep replicas for. More than one replica for each request in flight would be idle.
+    pub(super) fn load(self, target: u64) -> u64 {
+        self.demand().min(target.saturating_mul(self.now.in_flight / MILLI))
     }
 }
 

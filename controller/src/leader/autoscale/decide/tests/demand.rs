@@ -48,6 +48,13 @@ fn slower_responses_remove_no_replica_but_fewer_users_do() {
 }
 
 #[test]
+fn a_pause_of_waiting_clients_must_last_for_the_delay() {
+    let mut service = Simulation::new(policy(Measure::Requests, 7.0), 1);
+    assert_eq!([0.4, 1.2].map(|time| service.users(12, time)), [5, 5]);
+    assert_eq!([50, 30].map(|seconds| service.run(seconds, |_| [0.0, 0.0])), [5, 1]);
+}
+
+#[test]
 fn requests_in_flight_keep_no_replica_that_was_never_needed() {
     assert_eq!(Simulation::new(policy(Measure::Requests, 7.0), 10).users(12, 0.4), 5);
 }
