@@ -35,6 +35,8 @@ impl Fingerprint {
     /// Stops once it has found more than `max_files`.
     fn compute(data: &Path, max_files: u64) -> io::Result<Self> {
         let (mut fingerprint, mut directories) = (Self::default(), vec![data.to_owned()]);
+        // The records of anonymous volumes were released with only the files' names.
+        let hashes_paths = data.join(stored::MANIFEST).exists();
         while let Some(directory) = directories.pop() {
             for entry in fs::read_dir(directory)? {
                 let entry = entry?;
@@ -43,7 +45,8 @@ impl Fingerprint {
                     directories.push(entry.path());
                 } else if metadata.is_file() || metadata.is_symlink() {
                     let stamp = format!("{} {} {} ", metadata.size(), metadata.mtime(), metadata.mtime_nsec());
-                    let hash = Sha256::new_with_prefix(stamp).chain_update(entry.file_name().as_bytes()).finalize();
+                    let name = if hashes_paths { entry.path().into_os_string() } else { entry.file_name() };
+                    let hash = Sha256::new_with_prefix(stamp).chain_update(name.as_bytes()).finalize();
                     // A sum does not depend on the order of the entries.
                     fingerprint.hash.iter_mut().zip(hash).for_each(|(sum, byte)| *sum = sum.wrapping_add(byte));
                     fingerprint.files += 1;
@@ -164,6 +167,19 @@ fn thread_cpu_time() -> std::time::Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn moving_a_project_file_to_another_directory_is_a_write() {
+        let home = tempfile::tempdir().unwrap();
+        let data = home.path().join("data");
+        fs::create_dir_all(data.join("files/done")).unwrap();
+        fs::write(data.join(stored::MANIFEST), "").unwrap();
+        fs::write(data.join("files/job"), "").unwrap();
+        record_initial_files(home.path()).unwrap();
+        assert!(!is_written(home.path()));
+        fs::rename(data.join("files/job"), data.join("files/done/job")).unwrap();
+        assert!(is_written(home.path()));
+    }
 
     #[test]
     fn only_a_change_of_files_is_a_write() {
