@@ -206,6 +206,15 @@ impl ProjectFiles {
         }
     }
 
+    /// Asks before a command that the user did not mean as an update changes the files of deployed replicas.
+    pub(super) fn confirm_changes(&self) -> Result<(), Error> {
+        let question = "The deployed replicas share these files, and would see the changes too. Send them?";
+        if self.updates.iter().all(|update| update.actions().is_empty()) || Consent::Ask.is_given(question)? {
+            return Ok(());
+        }
+        Err(Error::Usage("nothing was sent or run: `rctl exec` runs a command with the deployed files".to_owned()))
+    }
+
     /// Decides which ignored sources seed their directories.
     pub(super) async fn choose_seeds(&mut self, loaded: &Loaded, consent: Consent) -> Result<(), Error> {
         let Some(nodes) = &self.nodes else { return Ok(()) };

@@ -35,6 +35,8 @@ pub(in crate::commands) struct Sources {
     unselected: BTreeMap<ServiceName, ServiceSpec>,
     /// `--send-files`
     send_files: bool,
+    /// Ask before a stored directory changes.
+    pub(in crate::commands) confirms_changes: bool,
 }
 
 impl Sources {
@@ -69,7 +71,7 @@ impl Sources {
             })
         };
         let selected = services.iter().map(find).collect::<Result<_, _>>()?;
-        Ok(Self { loaded, selected, unselected: BTreeMap::new(), send_files })
+        Ok(Self { loaded, selected, unselected: BTreeMap::new(), send_files, confirms_changes: false })
     }
 
     /// Pins the selected services to their images and files. For a plan, nothing is stored under a name.
@@ -99,6 +101,9 @@ impl Sources {
         project.report(loaded, &sent, quiet).await;
         if purpose == Purpose::Plan {
             project.mention_fetch(loaded).await;
+        }
+        if self.confirms_changes {
+            project.confirm_changes()?;
         }
         project.choose_seeds(loaded, consent).await?;
         let choices = Choices { unnamed: purpose == Purpose::Plan, ..Choices::default() };

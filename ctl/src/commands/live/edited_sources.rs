@@ -54,6 +54,7 @@ pub(super) async fn prepare(
     // Without --build, the user was asked when a deployed service's name was resolved.
     guard.is_confirmed = !args.build && services.iter().any(|view| view.id == id);
     guard.confirm(client).await?;
+    sources.confirms_changes = !args.build && terminal::is_attended();
     sources.prepare(Purpose::Apply, false, client, options).await?;
     let spec = sources.loaded.stack.services.get(&id.name).cloned();
     // A service without replicas can be updated without stopping anything.

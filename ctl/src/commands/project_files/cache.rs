@@ -7,11 +7,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use roster_project_files::fetch::Fetched;
 use roster_util::atomic::{self, Durability};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::mounts::StoredMount;
-use crate::commands::image_archive::hex;
+use super::{mounts::StoredMount, node_files::NodeFiles};
+use crate::{commands::image_archive::hex, error::Error};
 
 /// The last comparison of a source with a deployed image. It holds while the source's stamp is the same.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -35,11 +36,6 @@ impl CacheFile {
         Self::new("comparison", source)
     }
 
-    /// Has a [`roster_project_files::fetch::Fetched`], with paths relative to the directory's root.
-    pub(super) fn fetched(mount: &StoredMount) -> Self {
-        Self::new(mount.volume.as_str(), &mount.root)
-    }
-
     fn new(prefix: &str, source: &Path) -> Self {
         let configured = env::var_os("XDG_CACHE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
         let base = configured.or_else(|| Some(env::home_dir()?.join(".cache")));
@@ -53,7 +49,7 @@ impl CacheFile {
         bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
     }
 
-    pub(super) fn write(&self, value: &impl Serialize) -> io::Result<()> {
+    fn write(&self, value: &impl Serialize) -> io::Result<()> {
         let path = self.0.as_ref().ok_or_else(|| io::Error::other("neither XDG_CACHE_HOME nor HOME is set"))?;
         path.parent().map(fs::create_dir_all).transpose()?;
         atomic::write(path, &serde_json::to_vec(value)?, 0o600, Durability::ProcessCrash)
@@ -64,5 +60,30 @@ impl Comparison {
     pub(super) fn save(&self, source: &Path) {
         // Without a writable cache, the next command reads the files again.
         _ = CacheFile::comparison(source).write(self);
+    }
+}
+
+/// The versions that the checkout has fetched, with paths relative to the directory's root.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct FetchHistory {
+    /// See [`NodeFiles::identity`].
+    pub(super) origin: String,
+    pub(super) files: Fetched,
+}
+
+impl FetchHistory {
+    /// Empty if the files came from another cluster, or from data that has been replaced since.
+    pub(super) async fn read(mount: &StoredMount, nodes: &NodeFiles) -> Result<Self, Error> {
+        let this: Self = Self::file(mount).read();
+        let is_valid = !this.files.is_empty() && this.origin == nodes.identity(mount).await?;
+        Ok(if is_valid { this } else { Self::default() })
+    }
+
+    pub(super) fn write(&self, mount: &StoredMount) -> io::Result<()> {
+        Self::file(mount).write(self)
+    }
+
+    fn file(mount: &StoredMount) -> CacheFile {
+        CacheFile::new(mount.volume.as_str(), &mount.root)
     }
 }

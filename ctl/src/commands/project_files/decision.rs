@@ -260,7 +260,9 @@ impl<'a> Rules<'a> {
             return false;
         }
         if matches!(local, Local::Missing | Local::Empty) {
+            // A stored directory would hide the data of a silent node for good.
             return !nodes.any_has(&mount.source)
+                && !nodes.is_any_silent
                 && !nodes.eligible_see_checkout(mount).any(|sees| sees)
                 && !self.means_node_path(candidate);
         }

@@ -10,14 +10,14 @@ use roster_client::ConnectOptions;
 use roster_compose::Loaded;
 use roster_model::spec::{Mount, StackSpec, sent_files::is_never_sent};
 use roster_project_files::{
-    fetch::{Fetch, Fetched, OnConflict, is_in_repository, written_files},
+    fetch::{Fetch, OnConflict, is_in_repository, written_files},
     listing::Listing,
     merge::Action,
     tree::Tree,
 };
 
 use super::{
-    cache::CacheFile,
+    cache::FetchHistory,
     cluster::Cluster,
     git,
     mounts::{StoredMount, names, shown},
@@ -72,7 +72,7 @@ impl Selection {
     pub(super) async fn plan(&self, nodes: &NodeFiles, node: &str, on_conflict: OnConflict) -> Result<Fetch, Error> {
         let remote = nodes.stored(&self.root, node);
         let written = written_files(&remote, self.paths.clone(), |found| self.skipped(found)).await?;
-        let fetched = CacheFile::fetched(&self.root).read();
+        let fetched = FetchHistory::read(&self.root, nodes).await?.files;
         Ok(Fetch::plan(written, &self.checkout()?, &remote, &fetched, on_conflict).await?)
     }
 
@@ -204,10 +204,10 @@ fn absolute(path: &str) -> io::Result<PathBuf> {
 }
 
 async fn carry_out(selection: &Selection, plan: &Fetch, nodes: &NodeFiles, node: &str) -> Result<(), Error> {
-    let cache = CacheFile::fetched(&selection.root);
-    let mut fetched: Fetched = cache.read();
-    let result = plan.carry_out(&selection.checkout()?, &nodes.stored(&selection.root, node), &mut fetched).await;
-    if let Err(error) = cache.write(&fetched) {
+    let mut history = FetchHistory::read(&selection.root, nodes).await?;
+    history.origin = nodes.identity(&selection.root).await?;
+    let result = plan.carry_out(&selection.checkout()?, &nodes.stored(&selection.root, node), &mut history.files).await;
+    if let Err(error) = history.write(&selection.root) {
         notice::warn(&format!(
             "cannot remember the fetched versions, so the next apply may report conflicts: {error}. Set XDG_CACHE_HOME \
              to a writable directory"

@@ -40,6 +40,16 @@ impl NodeFiles {
         remote
     }
 
+    /// Tells the volume's present data from other data under the same name.
+    pub(super) async fn identity(&self, mount: &StoredMount) -> Result<String, Error> {
+        let name = mount.volume.to_string();
+        let request = wire::ListVolumesRequest { names: vec![name.clone()], ..Default::default() };
+        let volumes = self.0.clone().list(request).await?.into_inner().volumes;
+        let Some(volume) = volumes.iter().find(|volume| volume.name == name) else { return Ok(String::new()) };
+        let epoch = volume.here.iter().filter_map(|here| here.epoch).max().unwrap_or_default();
+        Ok(format!("{}-{epoch}", volume.created))
+    }
+
     pub(super) fn host_path(&self, path: &Path, node: &str) -> Remote<'_> {
         self.remote(Location::HostPath(path.display().to_string()), node)
     }

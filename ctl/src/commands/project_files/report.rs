@@ -118,7 +118,8 @@ pub(super) fn refuse_conflicts(updates: &[Update]) -> Result<(), Error> {
     }
     Err(Error::Refused(clean(&format!(
         "{} of this checkout would overwrite or mix with what a container wrote, so nothing was applied: {}. If that is \
-         a local database, add its files to `.gitignore`. Otherwise run `rctl fetch --overwrite` to take the \
+         a local database, add its files to `.gitignore`; to replace the live one, first delete all its files in a \
+         container. Otherwise run `rctl fetch --overwrite` to take the \
          container's versions, or `rctl fetch --keep-local` to keep yours, and apply again",
         counted(files.len(), "file"),
         names(files),

@@ -12,7 +12,10 @@ use nix::fcntl::OFlag;
 use roster_archive::{Node, Root, Xattrs, write};
 use roster_model::{
     report::StackPlan,
-    spec::{Mode, StackSpec, sent_files::is_never_sent},
+    spec::{
+        Mode, StackSpec,
+        sent_files::{is_never_sent, is_placeholder},
+    },
 };
 use roster_project_files::listing::join;
 use roster_proto::wire::{self, import_volume_request::Part};
@@ -83,6 +86,14 @@ pub(super) async fn is_wanted(
 pub(super) async fn send(update: &Update, plan: &StackPlan, cluster: &Cluster, nodes: &NodeFiles) -> Result<(), Error> {
     let (mount, mut volumes) = (update.mount(), nodes.0.clone());
     let name = mount.volume.to_string();
+    match nodes.stored(mount, "").is_as_sent().await {
+        Ok(false) => {
+            let source = mount.shown("");
+            return Err(Error::Refused(format!("a container has just written to {source}, so nothing was applied")));
+        }
+        Err(error) if !has_code(&error, &[Code::NotFound]) => return Err(error.into()),
+        _ => {}
+    }
     anstream::eprintln!("{}", clean(&format!("Sending {} to volume {name}.", mount.shown(""))));
     if update.is_new {
         volumes
@@ -93,8 +104,8 @@ pub(super) async fn send(update: &Update, plan: &StackPlan, cluster: &Cluster, n
     let mut slots = plan.services.iter().filter(|plan| plan.service.name == *service).flat_map(|plan| &plan.slots);
     let is_placed = cluster.volumes.get(&mount.volume).is_some_and(|nodes| !nodes.is_empty());
     let node = slots.find_map(|slot| slot.node.as_ref()).filter(|_| !is_placed).map(ToString::to_string);
-    // The placeholders are there already.
-    let header = Part::Header(wire::ImportVolumeHeader { name, node, force: true });
+    // Without `force`, the node refuses to overwrite what a container writes during the upload.
+    let header = Part::Header(wire::ImportVolumeHeader { name, node, force: false });
     let (sender, mut receiver) = mpsc::channel(4);
     let parts = stream::iter([header]).chain(stream::poll_fn(move |context| receiver.poll_recv(context)));
     let import = volumes.import(parts.map(|part| wire::ImportVolumeRequest { part: Some(part) }));
@@ -126,7 +137,9 @@ fn write_archive(mount: &StoredMount, mut to: impl Write) -> io::Result<()> {
 }
 
 fn append(node: &Node, to: &mut impl Write) -> io::Result<()> {
-    let Some(entry) = node.entry(Xattrs::None)?.filter(|_| !is_never_sent(node.name())) else { return Ok(()) };
+    // The image provides the placeholders.
+    let is_skipped = is_never_sent(node.name()) || node.depth == 1 && is_placeholder(node.name());
+    let Some(entry) = node.entry(Xattrs::None)?.filter(|_| !is_skipped) else { return Ok(()) };
     match entry.kind {
         EntryType::Regular => Ok(write::file(to, entry, &node.open(OFlag::empty())?, node.size(), None)?),
         EntryType::Symlink => write::header(to, &entry),

@@ -11,7 +11,6 @@ use roster_compose::{SentMount, has_content};
 use roster_model::spec::{Mount, StackSpec, sent_files::VolumeFiles};
 use roster_project_files::{
     Error as FilesError,
-    fetch::Fetched,
     layer::{Files, Layer},
     listing::{self, content_digest, join},
     merge::{Action, Actions},
@@ -21,7 +20,7 @@ use roster_proto::wire;
 use tonic::Code;
 
 use super::{
-    cache::{CacheFile, Comparison},
+    cache::{CacheFile, Comparison, FetchHistory},
     cluster::Cluster,
     consent::Consent,
     git,
@@ -138,7 +137,7 @@ impl Packer<'_> {
         let is_unchanged = packed_stamp == stamp
             && first.source() == first.root
             && update.mounts.iter().all(is_deployed)
-            && CacheFile::fetched(first).read::<Fetched>().is_empty()
+            && FetchHistory::read(first, self.nodes).await.ok()?.files.is_empty()
             && optional(self.nodes.stored(first, node).has_merged_only(&image)).await.unwrap_or(false)
             && self.nodes.has_image(&image, node).await;
         is_unchanged.then_some(image)
@@ -154,9 +153,7 @@ impl Packer<'_> {
         };
         let reason =
             format!("{} is mounted writable and must be stored on a node, but {doubt}", mount.source().display());
-        if is_empty {
-            notice::warn(&format!("{reason}. It starts empty; `x-send: false` on the mount uses the path on a node"));
-        } else if self.consent == Consent::NotNeeded {
+        if self.consent == Consent::NotNeeded {
             notice::note(&format!(
                 "{reason}: `rctl apply` asks before it sends all of it, unless you pass --send-files"
             ));
@@ -186,7 +183,9 @@ impl Packer<'_> {
                 let (listed, is_empty) = (listings[deployed].as_ref(), !listing::has_content(&layer.listing));
                 let lacks_data = is_empty && listed.is_none_or(listing::has_content);
                 update.keeps_earlier_files |= lacks_data && listed.is_some();
-                kept = kept.filter(|_| lacks_data || !mount.source().exists() || listed == Some(&layer.listing));
+                // Placeholders and umasks must not restart a database, but `chmod 777` is meant for the container.
+                let is_public = layer.listing[Path::new("")].mode & 0o002 != 0;
+                kept = kept.filter(|_| lacks_data || is_empty && !is_public || listed == Some(&layer.listing));
             }
             update.is_changed |= kept.is_none();
             ids.push(kept.unwrap_or(packed).to_owned());
@@ -197,11 +196,11 @@ impl Packer<'_> {
     async fn compare(&self, update: &mut Update, layer: &Layer, ignored: &BTreeSet<PathBuf>) -> Result<(), Error> {
         let (mount, listing) = (&update.mounts[0], &layer.listing);
         let (source, has_files) = (mount.source(), listing::has_content(listing));
-        let untracked = match update.is_changed && !update.is_new && has_files {
+        let untracked = match !update.is_new && has_files {
             true => git::untracked_directories(source, listing).map_err(git::failure(source))?,
             false => BTreeSet::new(),
         };
-        let fetched = CacheFile::fetched(mount).read::<Fetched>().inside(&mount.inner_path());
+        let fetched = FetchHistory::read(mount, self.nodes).await?.files.inside(&mount.inner_path());
         let checkout = Checkout { listing, ignored, untracked: &untracked, fetched: &fetched };
         for node in self.cluster.volumes.get(&mount.volume).into_iter().flatten() {
             let remote = self.nodes.stored(mount, node);
@@ -263,10 +262,11 @@ impl Update {
             self.previews.iter().filter(|(_, preview)| self.is_changed && !preview.to_keep.is_empty())
         {
             nodes.stored(self.mount(), node).keep(&preview.to_keep).await?;
-            let cache = CacheFile::fetched(self.mount());
-            let mut fetched: Fetched = cache.read();
-            if fetched.remove(&self.mount().inner_path(), &preview.to_keep) {
-                cache.write(&fetched).map_err(|error| Error::io("cannot update the list of fetched files", error))?;
+            let mut history = FetchHistory::read(self.mount(), nodes).await?;
+            if history.files.remove(&self.mount().inner_path(), &preview.to_keep) {
+                history
+                    .write(self.mount())
+                    .map_err(|error| Error::io("cannot update the list of fetched files", error))?;
             }
         }
         Ok(())

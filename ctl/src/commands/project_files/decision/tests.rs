@@ -109,6 +109,9 @@ fn an_empty_or_missing_source_is_stored_unless_a_node_sees_the_checkout_or_has_f
     assert_eq!(Case::new().deployed(&mounts).decide(&mounts), "bind bind bind");
     assert_eq!(Case::new().on_nodes("data", "b").decide(&mounts), "bind bind store(missing)");
     assert_eq!(Case::new().decide(&["./data:/d:ro", "./missing:/m:ro"]), "bind bind");
+    let mut uncertain = Case::new();
+    uncertain.nodes().is_any_silent = true;
+    assert_eq!(uncertain.decide(&mounts), "bind bind bind");
 }
 
 #[test]
