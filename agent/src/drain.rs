@@ -35,7 +35,7 @@ pub(crate) async fn wait_for_requests<R: Runtime>(runtime: &R, task: &TaskId, ti
 }
 
 fn delays_stop(connection: &InboundConnection, waited: Duration) -> bool {
-    let InboundConnection { awaits_response, has_responded, is_sending, request_age } = *connection;
+    let InboundConnection { awaits_response, has_responded, is_sending, request_age, .. } = *connection;
     if !has_responded {
         return request_age < if awaits_response { MAX_FIRST_REQUEST_AGE } else { FIRST_REQUEST_DELAY };
     }
@@ -64,7 +64,13 @@ mod tests {
             ("an idle one-way stream", true, false, false, 100, 0),
         ] {
             let (runtime, request_age, began) = (MemoryRuntime::default(), Duration::from_secs(age), Instant::now());
-            runtime.set_connections(&[InboundConnection { awaits_response, has_responded, is_sending, request_age }]);
+            runtime.set_connections(&[InboundConnection {
+                awaits_response,
+                has_responded,
+                is_sending,
+                request_age,
+                ..Default::default()
+            }]);
             wait_for_requests(&runtime, &id("a"), Duration::from_secs(8)).await;
             assert_eq!(began.elapsed().as_secs(), expected, "{case}");
         }

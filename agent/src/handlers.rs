@@ -7,6 +7,7 @@ pub mod faults;
 mod files;
 pub mod history;
 mod host;
+pub mod in_flight;
 mod kept;
 mod listeners;
 mod logs;
@@ -59,7 +60,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::io::StreamReader;
 use tonic::transport::Channel;
 
-use self::{examine::Examiner, faults::Faults, history::History};
+use self::{examine::Examiner, faults::Faults, history::History, in_flight::InFlightCounter};
 use crate::{
     health::metric::MetricProbes,
     membership::Membership,
@@ -76,6 +77,7 @@ pub struct HostHandlers {
     pub faults: Faults,
     pub examiner: Examiner,
     pub history: History,
+    pub in_flight: InFlightCounter,
     pub metric_probes: MetricProbes,
     pub membership: Arc<Membership>,
     /// Whether this node can get images directly from other nodes.
@@ -158,7 +160,7 @@ impl Handlers for HostHandlers {
     }
 
     async fn figures(&self, measure: &wire::Measure) -> wire::Figures {
-        usage::tell(&self.runtime, &self.metric_probes, measure).await
+        usage::tell(&self.runtime, &self.metric_probes, &self.in_flight, measure).await
     }
 
     async fn live(&self, task: &TaskId, work: Work, input: LiveInput, output: LiveOutput) -> Result<(), Failure> {

@@ -208,6 +208,7 @@ async fn serve(flags: &Flags) -> Result<(), Failure> {
             data_dir: flags.data_dir.clone(),
             image_port: flags.image_port,
         },
+        in_flight: Default::default(),
         metric_probes: Default::default(),
         history: History {
             data_dir: flags.data_dir.clone(),

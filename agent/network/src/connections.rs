@@ -26,6 +26,9 @@ pub struct InboundConnection {
     pub is_sending: bool,
     /// The time since the client's last data, or else since it connected.
     pub request_age: Duration,
+    /// The socket's cookie, which identifies it among those of its network namespace.
+    pub id: u64,
+    pub bytes_received: u64,
 }
 
 /// The connections to the listening ports of the calling thread's network namespace.
@@ -54,6 +57,8 @@ pub fn inbound_connections() -> io::Result<Vec<InboundConnection>> {
                     has_responded: info.data_segments_sent > 0,
                     is_sending: info.unsent_bytes > 0,
                     request_age: info.since_data_received,
+                    id: socket.cookie,
+                    bytes_received: info.bytes_received,
                 });
             }
         })?;

@@ -32,6 +32,7 @@ pub(crate) struct TcpSocket<'a> {
     pub(crate) local: SocketAddr,
     pub(crate) peer: SocketAddr,
     pub(crate) unread_bytes: u32,
+    pub(crate) cookie: u64,
     attributes: &'a [u8],
 }
 
@@ -42,6 +43,7 @@ pub(crate) struct TcpInfo {
     pub(crate) since_data_sent: Duration,
     pub(crate) since_data_received: Duration,
     pub(crate) since_ack_received: Duration,
+    pub(crate) bytes_received: u64,
     pub(crate) segments_sent: u32,
     pub(crate) segments_received: u32,
     pub(crate) unsent_bytes: u32,
@@ -73,7 +75,8 @@ impl<'a> TcpSocket<'a> {
             Some(SocketAddr::new(ip_address(&fields[ip..ip + length])?, port))
         };
         let (local, peer) = (address(4, 8)?, address(6, 24)?);
-        Some(Self { state: fields[1], local, peer, unread_bytes: u32_at(fields, 56)?, attributes })
+        let cookie = u64::from_ne_bytes(*fields[44..].first_chunk()?);
+        Some(Self { state: fields[1], local, peer, unread_bytes: u32_at(fields, 56)?, cookie, attributes })
     }
 
     pub(crate) fn is_ipv6_only(&self) -> bool {
@@ -88,6 +91,7 @@ impl<'a> TcpSocket<'a> {
             since_data_sent: millis_at(44)?,
             since_data_received: millis_at(52)?,
             since_ack_received: millis_at(56)?,
+            bytes_received: u64::from_ne_bytes(*info.get(128..)?.first_chunk()?),
             segments_sent: u32_at(info, 136)?,
             segments_received: u32_at(info, 140)?,
             unsent_bytes: u32_at(info, 144)?,

@@ -2,15 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
     sync::Arc,
-    time::Duration,
 };
 
-use roster_agent_containers::{
-    Runtime,
-    linux::{LinuxRuntime, Seen},
-};
+use roster_agent_containers::linux::{LinuxRuntime, Seen};
 use roster_agent_network::Destinations;
 use roster_model::{collect::CollectBTree, id::TaskId};
 use roster_proto::wire::{self, autoscale::Measure, task_figure::Figure};
@@ -20,14 +15,17 @@ use roster_util::task::blocking;
 
 use super::{
     host::{CpuTimes, Memory},
+    in_flight::InFlightCounter,
     stats,
 };
 use crate::health::metric::MetricProbes;
 
-/// An idle HTTP/2 or WebSocket client may have sent the last frame, which looks like a request without a response.
-const MAX_REQUEST_AGE: Duration = Duration::from_secs(60);
-
-pub(super) async fn tell(runtime: &Arc<LinuxRuntime>, probes: &MetricProbes, measure: &wire::Measure) -> wire::Figures {
+pub(super) async fn tell(
+    runtime: &Arc<LinuxRuntime>,
+    probes: &MetricProbes,
+    counter: &InFlightCounter,
+    measure: &wire::Measure,
+) -> wire::Figures {
     let asked = measure.tasks.iter().filter_map(|task| Some((TaskId::new(task.task.as_str()).ok()?, task.measure())));
     let asked: BTreeMap<TaskId, Measure> = asked.collect_map();
     let counted: BTreeSet<TaskId> =
@@ -38,12 +36,9 @@ pub(super) async fn tell(runtime: &Arc<LinuxRuntime>, probes: &MetricProbes, mea
     // A task that is not running has no measurement, which is not an error.
     let seen = asked.into_iter().filter_map(|(task, measure)| Some((runtime.see(&task).ok()??, measure)));
     let seen: Vec<(Seen, Measure)> = seen.collect();
-    let mut in_flight = BTreeMap::new();
-    for (seen, measure) in &seen {
-        if matches!(measure, Measure::Requests | Measure::Concurrency) {
-            in_flight.insert(seen.task.to_string(), requests_in_flight(runtime, &seen.task).await);
-        }
-    }
+    let servers = seen.iter().filter(|(_, measure)| matches!(measure, Measure::Requests | Measure::Concurrency));
+    let servers = servers.map(|(seen, _)| seen.task.clone()).collect();
+    let in_flight = counter.count(&**runtime, servers).await;
     let mut wanted = measure.metrics.clone();
     wanted
         .retain(|metric| TaskId::new(metric.task.as_str()).is_ok_and(|task| matches!(runtime.see(&task), Ok(Some(_)))));
@@ -76,12 +71,6 @@ pub(super) async fn tell(runtime: &Arc<LinuxRuntime>, probes: &MetricProbes, mea
         }
     })
     .await
-}
-
-async fn requests_in_flight(runtime: &LinuxRuntime, task: &TaskId) -> io::Result<u64> {
-    let mut connections = runtime.inbound_connections(task).await?;
-    connections.retain(|connection| !connection.has_responded || connection.request_age < MAX_REQUEST_AGE);
-    Ok(connections.iter().filter(|connection| connection.awaits_response).count() as u64)
 }
 
 /// Without these counts, the autoscaler still has those of the replicas.
