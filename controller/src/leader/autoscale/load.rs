@@ -44,7 +44,7 @@ pub(super) struct MetricValues {
     pub(super) sum: f64,
     /// One for each replica that has reported. Never empty.
     values: Vec<f64>,
-    /// Whether every replica on a node has reported.
+    /// Whether every replica has reported.
     is_complete: bool,
 }
 
@@ -58,9 +58,10 @@ impl Sampler<'_> {
 
     /// Fails if the command fails in any replica that has started, because the sum would be wrong.
     pub(super) fn metric(&self, service: &ServiceId, name: &str) -> Result<MetricValues, String> {
-        if !self.state.services.get(service).is_some_and(|service| service.spec.metrics.contains_key(name)) {
+        let Some(source) = self.state.services.get(service).filter(|source| source.spec.metrics.contains_key(name))
+        else {
             return Err(format!("no service {service} with this metric is deployed"));
-        }
+        };
         let (mut values, mut is_complete) = (Vec::new(), true);
         for task in
             self.state.tasks_of(service).filter(|task| task.desired == Desired::Run && !task.status.state.is_terminal())
@@ -76,6 +77,7 @@ impl Sampler<'_> {
                 None => is_complete = false,
             }
         }
+        is_complete &= values.len() >= source.replicas().unwrap_or(0) as usize;
         let sum: f64 = values.iter().sum();
         if values.is_empty() {
             Err(format!("no replica of {} is up and has reported it", service.name))
