@@ -50,6 +50,9 @@ pub fn service(view: &ServiceView, tasks: &[Task], now: Timestamp) -> String {
     for (key, text) in why::scaling(view, now) {
         line(&mut out, key, text);
     }
+    for (name, probe) in &view.spec.metrics {
+        line(&mut out, "Metric", format!("{name}: {:?}", probe.command));
+    }
     line(&mut out, "Ports", if view.ports.is_empty() { "none".to_owned() } else { service::ports(view).join(", ") });
     line(&mut out, "Created", format!("{} ({} ago)", view.created, time::ago(now, view.created)));
     line(&mut out, "Updated", format!("{} ({} ago)", view.updated_at, time::ago(now, view.updated_at)));
