@@ -30,6 +30,7 @@ use roster_model::spec::{Mount, sent_files::is_never_sent};
 use roster_project_files::{listing::join, merge::difference};
 
 use self::{
+    cache::LeftOut,
     cluster::Cluster,
     decision::{Candidate, Local, Treatment},
     mounts::StoredMount,
@@ -267,6 +268,8 @@ impl ProjectFiles {
         }
         for update in &self.updates {
             update.prepare_merge(nodes).await?;
+            let source = update.mount().source();
+            LeftOut::new(source, &update.ignored).mark_reported(source);
         }
         Ok(())
     }

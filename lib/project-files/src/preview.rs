@@ -30,6 +30,8 @@ pub struct Preview {
     pub actions: Actions,
     /// Files that the checkout no longer has, but that stay because a container wrote them.
     pub leftovers: BTreeSet<PathBuf>,
+    /// Files whose version from a container is replaced. An earlier apply has sent that version too.
+    pub overwritten: BTreeSet<PathBuf>,
     /// The prediction holds once [`Remote::keep`] was called with these.
     pub to_keep: Listing,
     /// The image that each service last merged.
@@ -50,6 +52,9 @@ impl Preview {
         let mut this = Self { to_keep, merged_images, ..Self::default() };
         for (path, action) in merge.actions(&current) {
             let found = current.get(&path);
+            if action == Action::Replace && base[&path].is_kept && !this.to_keep.contains_key(&path) {
+                this.overwritten.insert(path.clone());
+            }
             match action {
                 Action::Forget if found.is_some_and(|entry| !entry.is_directory()) && !checkout.is_ignored(&path) => {
                     this.leftovers.insert(path);

@@ -334,6 +334,8 @@ fn a_mount_above_a_stored_directory_shows_its_data_unless_it_is_the_project() {
         "{first}  backup: {{{SLEEPER}, volumes: ['./volumes:/all:ro']}}\n  app: {{{SLEEPER}, volumes: ['.:/app:ro']}}\n"
     );
     write(&checkout, &[("compose.yaml", &second), ("volumes/db/table", "of the developer")]);
+    assert_eq!(site.try_apply(&[]).code, 1, "the two tables conflict");
+    write(&checkout, &[(".gitignore", "/volumes/db\n")]);
     site.apply();
     assert_eq!(site.shell("backup", "cat /all/db/table"), "rows\n");
     assert_eq!(site.shell("app", "cat /app/main"), "code");

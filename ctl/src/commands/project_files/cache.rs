@@ -5,6 +5,7 @@ use std::{
     env, fs, io,
     os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
+    time::SystemTime,
 };
 
 use roster_project_files::fetch::Fetched;
@@ -85,5 +86,31 @@ impl FetchHistory {
 
     fn file(mount: &StoredMount) -> CacheFile {
         CacheFile::new(mount.volume.as_str(), &mount.root)
+    }
+}
+
+/// What a stored directory does not get of its source.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct LeftOut {
+    pub(super) ignored: BTreeSet<PathBuf>,
+    /// When `.env` was last edited, if it exists.
+    pub(super) env_modified: Option<SystemTime>,
+}
+
+impl LeftOut {
+    pub(super) fn new(source: &Path, ignored: &BTreeSet<PathBuf>) -> Self {
+        let env_modified = fs::metadata(source.join(".env")).and_then(|metadata| metadata.modified()).ok();
+        Self { ignored: ignored.clone(), env_modified }
+    }
+
+    pub(super) fn without_reported(self, source: &Path) -> Self {
+        let reported: Self = CacheFile::new("left-out", source).read();
+        let env_modified = self.env_modified.filter(|time| Some(*time) != reported.env_modified);
+        Self { ignored: &self.ignored - &reported.ignored, env_modified }
+    }
+
+    pub(super) fn mark_reported(&self, source: &Path) {
+        // Without a writable cache, the next apply repeats the warning.
+        _ = CacheFile::new("left-out", source).write(self);
     }
 }

@@ -147,10 +147,11 @@ impl<'a> Rules<'a> {
     }
 
     /// The stored directories that the mount must show, as a backup of `./volumes` must show `./volumes/db`.
-    fn inner_directories(&self, Candidate { project, .. }: &Candidate) -> BTreeSet<PathBuf> {
+    fn inner_directories(&self, Candidate { project, is_selected, .. }: &Candidate) -> BTreeSet<PathBuf> {
         let (mount, mut inner) = (&project.mount, BTreeSet::new());
-        // The project directory, or one above it, contains every source, and is not mounted for data.
-        if project.relative(&mount.source).file_name().is_none() {
+        // The project directory, or one above it, contains every source, and is read for its code.
+        let is_code = mount.read_only && project.relative(&mount.source).file_name().is_none();
+        if is_code || *is_selected && project.has_key {
             return inner;
         }
         for other in self.candidates.iter().filter(|other| other.is_directory && !other.project.mount.read_only) {

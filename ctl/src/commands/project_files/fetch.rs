@@ -76,6 +76,18 @@ impl Selection {
         Ok(Fetch::plan(written, &self.checkout()?, &remote, &fetched, on_conflict).await?)
     }
 
+    /// With a mount of the whole project, a mistyped service looks like a path.
+    async fn require_named_paths(&self, nodes: &NodeFiles, node: &str) -> Result<(), Error> {
+        let is_unknown = |path: &&PathBuf| self.is_named && !self.root.source().join(path).exists();
+        let unknown = BTreeSet::from_iter(self.paths.iter().filter(is_unknown).cloned());
+        let found = nodes.stored(&self.root, node).inspect(&unknown).await?;
+        let Some(path) = unknown.iter().find(|path| !found.contains_key(*path)) else { return Ok(()) };
+        Err(Error::NotFound(clean(&format!(
+            "{} is no service, and exists neither here nor in the stored directory: check its spelling",
+            self.root.shown(path)
+        ))))
+    }
+
     fn skipped(&self, found: &Listing) -> Result<BTreeSet<PathBuf>, Error> {
         let source = self.root.source();
         let mut skipped = match self.is_named {
@@ -127,6 +139,7 @@ pub(in crate::commands) async fn run(args: cli::Fetch, options: &ConnectOptions)
         };
         match selection.plan(&nodes, &node, on_conflict).await {
             Ok(plan) => {
+                selection.require_named_paths(&nodes, &node).await?;
                 conflicts.extend(plan.conflicts().map(|path| root.shown(path)));
                 plans.push((selection, node, plan));
             }
@@ -139,19 +152,34 @@ pub(in crate::commands) async fn run(args: cli::Fetch, options: &ConnectOptions)
     }
     plans.retain(|(_, _, plan)| !plan.actions.is_empty() || !plan.rejected.is_empty());
     if plans.is_empty() {
-        write_out("Nothing to fetch. Files that Git ignores are fetched only if you name their path.\n")?;
+        write_out("Nothing to fetch. `.env` and files that Git ignores are fetched only if you name their path.\n")?;
     }
-    for (selection, node, plan) in plans {
-        if !args.dry_run {
+    for (selection, node, mut plan) in plans {
+        if args.dry_run {
+            print(&selection, &plan)?;
+            continue;
+        }
+        // A generator writes a `.gitignore` together with the dependencies that it lists. Those bring further ones.
+        let rules = plan.actions.keys().filter(|path| path.ends_with(".gitignore"));
+        if let Some(depth) = rules.map(|path| path.iter().count()).min() {
+            plan.actions.retain(|path, _| path.ends_with(".gitignore") && path.iter().count() == depth);
             carry_out(&selection, &plan, &nodes, &node).await?;
+            plan = selection.plan(&nodes, &node, on_conflict).await?;
+            if plan.conflicts().next().is_some() {
+                return Err(conflict(plan.conflicts().map(|path| selection.root.shown(path)).collect(), on_conflict));
+            }
         }
-        let written =
-            plan.actions.iter().map(|(path, action)| (if *action == Action::Add { "add" } else { "change" }, path));
-        for (verb, path) in written.chain(plan.rejected.keys().map(|path| ("keep", path))) {
-            write_out(&format!("{verb} {}\n", clean(&selection.root.shown(path))))?;
-        }
+        carry_out(&selection, &plan, &nodes, &node).await?;
     }
     Ok(Outcome::Done)
+}
+
+fn print(selection: &Selection, plan: &Fetch) -> Result<(), Error> {
+    let line = |verb: &str, path: &Path| write_out(&format!("{verb} {}\n", clean(&selection.root.shown(path))));
+    for (path, action) in &plan.actions {
+        line(if *action == Action::Add { "add" } else { "change" }, path)?;
+    }
+    plan.rejected.keys().try_for_each(|path| line("keep", path))
 }
 
 /// The first target is a service if the file has one of that name. The others are paths.
@@ -213,7 +241,8 @@ async fn carry_out(selection: &Selection, plan: &Fetch, nodes: &NodeFiles, node:
              to a writable directory"
         ));
     }
-    Ok(result?)
+    result?;
+    print(selection, plan)
 }
 
 fn conflict(files: BTreeSet<String>, on_conflict: OnConflict) -> Error {

@@ -70,8 +70,9 @@ pub(super) fn print_update(update: &Update, stack: &StackSpec, cluster: &Cluster
 pub(super) fn warn_of_update(update: &Update, stack: &StackSpec) {
     let (mount, name) = (update.mount(), &stack.name);
     let (service, target) = (&mount.project.mount.service, &mount.project.mount.target);
-    if update.is_new && !update.is_ignored {
-        let ignored = update.ignored.iter().filter(|path| path.file_name().is_some_and(|name| name != ".env"));
+    if !update.is_ignored {
+        let ignored =
+            update.unreported.ignored.iter().filter(|path| path.file_name().is_some_and(|name| name != ".env"));
         let ignored = names(ignored.map(|path| mount.shown(path)));
         if !ignored.is_empty() {
             notice::warn(&format!(
@@ -79,12 +80,20 @@ pub(super) fn warn_of_update(update: &Update, stack: &StackSpec) {
             ));
         }
         let has_secret = stack.services[service].task.files.iter().any(|file| file.target == target.join(".env"));
-        if mount.source().join(".env").is_file() && !has_secret {
+        if update.unreported.env_modified.is_some() && !has_secret {
             notice::warn(&format!(
                 "{name}: `.env` is never sent. If {service} reads that file, add {}",
                 secret_advice(mount.shown(".env").as_ref(), &target.join(".env"))
             ));
         }
+    }
+    let overwritten = update.previews.values().filter(|_| update.is_changed).flat_map(|preview| &preview.overwritten);
+    let overwritten = names(overwritten.map(|path| mount.shown(path)));
+    if !overwritten.is_empty() {
+        notice::warn(&format!(
+            "{name}: this checkout replaces what a container wrote to {overwritten}. If its version is the older one, \
+             `rctl rollback` restores the container's"
+        ));
     }
     let leftovers = BTreeSet::from_iter(update.previews.values().flat_map(|preview| &preview.leftovers));
     if !leftovers.is_empty() {
@@ -118,8 +127,8 @@ pub(super) fn refuse_conflicts(updates: &[Update]) -> Result<(), Error> {
     }
     Err(Error::Refused(clean(&format!(
         "{} of this checkout would overwrite or mix with what a container wrote, so nothing was applied: {}. If that is \
-         a local database, add its files to `.gitignore`; to replace the live one, first delete all its files in a \
-         container. Otherwise run `rctl fetch --overwrite` to take the \
+         a local database, add its files to `.gitignore` or move them away; to replace the live one, first delete all \
+         its files in a container. Otherwise run `rctl fetch --overwrite` to take the \
          container's versions, or `rctl fetch --keep-local` to keep yours, and apply again",
         counted(files.len(), "file"),
         names(files),

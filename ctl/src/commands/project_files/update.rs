@@ -20,7 +20,7 @@ use roster_proto::wire;
 use tonic::Code;
 
 use super::{
-    cache::{CacheFile, Comparison, FetchHistory},
+    cache::{CacheFile, Comparison, FetchHistory, LeftOut},
     cluster::Cluster,
     consent::Consent,
     git,
@@ -48,6 +48,8 @@ pub(super) struct Update {
     pub(super) is_changed: bool,
     /// Relative to the source.
     pub(super) ignored: BTreeSet<PathBuf>,
+    /// What is not sent, and no earlier apply has warned of.
+    pub(super) unreported: LeftOut,
     /// The source has files, but Git ignores them all.
     pub(super) is_ignored: bool,
     /// The source is empty, so the files that were sent earlier stay.
@@ -76,7 +78,9 @@ impl Packer<'_> {
         let files = Files::find(source, &left_out)?;
         let (stamp, is_stamp_reliable) = (files.stamp(), !files.has_recent_change());
         let is_new = !self.cluster.volumes.contains_key(&first.volume);
-        let mut update = Update { mounts, is_new, ignored, ..Update::default() };
+        let unsent = LeftOut::new(source, &ignored);
+        let unreported = if is_new { unsent } else { unsent.without_reported(source) };
+        let mut update = Update { mounts, is_new, ignored, unreported, ..Update::default() };
         if let Some(image) = self.unchanged_image(&update, &stamp).await {
             update.mounts.iter().for_each(|mount| self.assign(mount, &image));
             return Ok(update);

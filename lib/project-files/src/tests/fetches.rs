@@ -31,6 +31,14 @@ fn fetched_data_does_not_return_to_the_node() {
 }
 
 #[test]
+fn a_plan_names_the_applied_work_that_an_older_checkout_replaces() {
+    let (mut laptop, volume) = deployed("code=1 lock=1");
+    create(&volume.files(), "lock=2");
+    assert_eq!([laptop.fetch(&volume, Stop), laptop.apply(&volume)], [""; 2]);
+    assert_eq!(words(&Laptop::with("code=2 lock=1").plan(&volume, "").1.overwritten), "lock");
+}
+
+#[test]
 fn the_user_decides_a_conflict() {
     for (choice, expected) in [(Overwrite, "code=2 lock=theirs"), (KeepLocal, "code=2 lock=ours")] {
         let (mut laptop, volume) = deployed("code=1 lock=1");

@@ -49,6 +49,12 @@ fn commands_use_the_edits_or_say_that_they_do_not() {
     }
     assert_mentions(&site.ok(&["rollout", "undo", "--settle=1s", "web"]), "also change for shop/worker");
 
+    site.shell("web", "cd /app; mkdir vendor; touch vendor/lib main; echo vendor > .gitignore");
+    assert_eq!(site.ok(&["fetch"]).stdout, "add ./app/.gitignore\nadd ./app/main\n");
+    assert_eq!(site.rctl_in(&checkout, &["fetch", "app/typo"]).code, 1);
+    assert_eq!(site.ok(&["fetch", "app/vendor"]).stdout, "add ./app/vendor/lib\n");
+    assert_mentions(&site.rctl_in(&checkout, &["plan"]), "what Git ignores: ./app/vendor");
+
     assert_eq!(site.ok(&["run", "--rm", "-v", "./conf:/c:ro", "roster-hello", "cat", "/c/main"]).stdout, "c");
     assert_mentions(&site.ok(&["run", "--rm", "-v", "./app:/app", "roster-hello", "true"]), "does not get the files");
     site.cluster.down();

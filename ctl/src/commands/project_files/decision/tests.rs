@@ -155,7 +155,7 @@ fn a_global_service_gets_a_directory_on_each_node_unless_a_node_has_data() {
 fn an_existing_directory_is_used_even_if_a_node_has_the_path() {
     let mut case = Case::new().on_nodes("app", "ab");
     case.cluster.volumes.insert(volume_name(&"p".parse().unwrap(), "app".as_ref()), Vec::new());
-    assert_eq!(case.decide(&["./app:/app", "./app/static:/www:ro", ".:/all"]), "store(app) store(app) store()");
+    assert_eq!(case.decide(&["./app:/app", "./app/static:/www:ro", ".:/all"]), "store(app) store(app) store(+app)");
     case.cluster.nodes = None;
     assert_eq!(case.decide(&["./app:/app", "./conf:/c:ro"]), "store(app) empty");
 }
