@@ -36,6 +36,9 @@ pub(crate) async fn wait_for_requests<R: Runtime>(runtime: &R, task: &TaskId, ti
 
 fn delays_stop(connection: &InboundConnection, waited: Duration) -> bool {
     let InboundConnection { awaits_response, has_responded, is_sending, request_age, .. } = *connection;
+    if !has_responded && connection.is_half_closed {
+        return request_age < MAX_DRAIN_TIME;
+    }
     if !has_responded {
         return request_age < if awaits_response { MAX_FIRST_REQUEST_AGE } else { FIRST_REQUEST_DELAY };
     }
@@ -50,6 +53,14 @@ fn delays_stop(connection: &InboundConnection, waited: Duration) -> bool {
 mod tests {
     use super::*;
     use crate::tests::{id, memory::MemoryRuntime};
+
+    #[test]
+    fn a_half_closed_connection_delays_a_stop_until_its_response() {
+        let waited = Duration::from_secs(4);
+        let connection = InboundConnection { is_half_closed: true, request_age: waited, ..Default::default() };
+        assert!(delays_stop(&connection, waited));
+        assert!(!delays_stop(&InboundConnection { has_responded: true, ..connection }, waited));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_requests_in_flight_delay_a_stop_and_only_until_the_timeout() {

@@ -6,7 +6,7 @@ use std::{cmp::Ordering, collections::BTreeSet, io, time::Duration};
 
 use nix::libc::{AF_INET, AF_INET6};
 
-use crate::sock_diag::{self, TCP_ESTABLISHED, TCP_FIN_WAIT1, TCP_LISTEN, TcpInfo};
+use crate::sock_diag::{self, TCP_CLOSE_WAIT, TCP_ESTABLISHED, TCP_FIN_WAIT1, TCP_LISTEN, TcpInfo};
 
 /// The client's SYN and its first ACK.
 const HANDSHAKE_SEGMENTS: u32 = 2;
@@ -15,11 +15,13 @@ const MAX_INITIAL_ACKS: u32 = 2;
 /// Linux sends a bare ACK if there is no data to send within this time.
 const ACK_DELAY: Duration = Duration::from_millis(40);
 
-/// A connection that a client outside the network namespace has opened, and has not closed.
+/// A connection that a client outside the network namespace has opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InboundConnection {
     /// The server has sent nothing since the client's last data. The connection may still be in the accept queue.
     pub awaits_response: bool,
+    /// The client has sent data and a FIN. It has either given up, or waits with a half-closed connection.
+    pub is_half_closed: bool,
     /// The server has sent data at some time.
     pub has_responded: bool,
     /// The kernel has yet to send a part of a response.
@@ -45,7 +47,7 @@ pub fn inbound_connections() -> io::Result<Vec<InboundConnection>> {
         if ports.is_empty() {
             continue;
         }
-        sock_diag::dump(family, &[TCP_ESTABLISHED, TCP_FIN_WAIT1], |socket| {
+        sock_diag::dump(family, &[TCP_ESTABLISHED, TCP_FIN_WAIT1, TCP_CLOSE_WAIT], |socket| {
             let is_local = socket.peer.ip() == socket.local.ip() || socket.peer.ip().to_canonical().is_loopback();
             if ports.contains(&socket.local.port())
                 && !is_local
@@ -54,6 +56,7 @@ pub fn inbound_connections() -> io::Result<Vec<InboundConnection>> {
                 let has_request = socket.unread_bytes > 0 || has_client_sent_last(&info);
                 connections.push(InboundConnection {
                     awaits_response: socket.state == TCP_ESTABLISHED && has_request,
+                    is_half_closed: socket.state == TCP_CLOSE_WAIT && info.data_segments_received > 0,
                     has_responded: info.data_segments_sent > 0,
                     is_sending: info.unsent_bytes > 0,
                     request_age: info.since_data_received,
@@ -87,7 +90,7 @@ fn usually_waits_for_server(info: &TcpInfo) -> bool {
     let server_acks = info.segments_sent.wrapping_sub(sent);
     let client_acks = info.segments_received.wrapping_sub(received).saturating_sub(HANDSHAKE_SEGMENTS);
     let is_client_fast = client_acks < sent.min(received);
-    let is_server_slow = server_acks > sent;
+    let is_server_slow = server_acks > sent && server_acks >= received;
     // Long responses get bare ACKs from any client.
     let has_slow_long_responses = sent > received && server_acks >= received && received > MAX_INITIAL_ACKS;
     is_client_fast && (is_server_slow || info.since_data_received < ACK_DELAY) || has_slow_long_responses
@@ -114,6 +117,8 @@ mod tests {
         let long_responses = TcpInfo { data_segments_sent: 50, segments_sent: 55, segments_received: 30, ..tied };
         assert!(has_client_sent_last(&long_responses));
         assert!(!has_client_sent_last(&TcpInfo { segments_sent: 6, ..slow_server }), "idle after a burst");
+        let after_posts = TcpInfo { data_segments_received: 10, segments_received: 15, ..slow_server };
+        assert!(!has_client_sent_last(&after_posts), "a fast server acknowledges the headers of each POST");
         let after_one_post = TcpInfo {
             data_segments_received: 2,
             data_segments_sent: 1,

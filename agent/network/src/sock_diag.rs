@@ -17,6 +17,7 @@ use crate::{
 // linux/net/tcp_states.h.
 pub(crate) const TCP_ESTABLISHED: u8 = 1;
 pub(crate) const TCP_FIN_WAIT1: u8 = 4;
+pub(crate) const TCP_CLOSE_WAIT: u8 = 8;
 pub(crate) const TCP_LISTEN: u8 = 10;
 
 // linux/sock_diag.h and inet_diag.h.
