@@ -58,6 +58,8 @@ fn workers_follow_a_queue_from_zero_and_back() {
     // The problem is stored later than `down_after` would have removed workers.
     set("store.1", "NaN");
     until_why_has(&cluster, "worker", &["3/3 up", "Load unknown", r#"store.1: the command printed "NaN""#]);
+    set("store.1", "1e300");
+    until_why_has(&cluster, "worker", &["3/3 up", "1e300 is out of range"]);
     set("store.2", "0");
     set("store.1", "0");
     until_why_has(&cluster, "worker", &["0/0 up", "Load (store/queue): 0"]);

@@ -230,7 +230,7 @@ fn within_bounds(autoscale: &Autoscale, count: u64) -> u32 {
 /// Formats the reason, such as `410 requests per second, target 50 per replica`.
 fn words(autoscale: &Autoscale, total: u64, at_most_for: Option<Duration>) -> String {
     // Fractions of large numbers are noise to the reader.
-    let total = if total < 10 * MILLI { total } else { (total + MILLI / 2) / MILLI * MILLI };
+    let total = if total < 10 * MILLI { total } else { total.saturating_add(MILLI / 2) / MILLI * MILLI };
     let (total, target) = (Thousandths(total), Thousandths(autoscale.target));
     let (load, percent) = match autoscale.measure {
         Measure::Cpu => (format!("{total} % CPU in total"), " %"),

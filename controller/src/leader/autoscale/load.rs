@@ -18,6 +18,8 @@ use super::decide::Load;
 use crate::leader::usage::{UsageSample, UsageStore, Use};
 
 const OLD_AGENT: &str = "its node's agent is too old to report this metric: upgrade it";
+/// Its thousandths still fit in a [`Load`].
+const MAX_METRIC: f64 = 1e15;
 /// Replicas read a shared queue at different times, so their values differ by up to this fraction.
 const SHARED_TOLERANCE: f64 = 0.1;
 
@@ -81,8 +83,8 @@ impl Sampler<'_> {
         let sum: f64 = values.iter().sum();
         if values.is_empty() {
             Err(format!("no replica of {} is up and has reported it", service.name))
-        } else if !sum.is_finite() {
-            Err("the sum over the replicas is not a finite number".to_owned())
+        } else if !(-MAX_METRIC..=MAX_METRIC).contains(&sum) {
+            Err(format!("{sum:e} is out of range; the limit is {MAX_METRIC:e}"))
         } else {
             Ok(MetricValues { sum, values, is_complete })
         }
