@@ -1,6 +1,6 @@
 //! Adds up the agents' samples to a service's load and custom metrics.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use roster_controller_core::state::{ClusterState, Service};
 use roster_controller_planner::Clock;
@@ -64,7 +64,7 @@ impl Sampler<'_> {
         else {
             return Err(format!("no service {service} with this metric is deployed"));
         };
-        let (mut values, mut is_complete) = (Vec::new(), true);
+        let (mut by_slot, mut is_complete) = (BTreeMap::new(), true);
         for task in
             self.state.tasks_of(service).filter(|task| task.desired == Desired::Run && !task.status.state.is_terminal())
         {
@@ -74,11 +74,16 @@ impl Sampler<'_> {
             }
             let has_started = task.status.has_come_up() || task.status.impairment.is_some();
             match self.usage.metric(node, &task.id, name, self.now).filter(|_| has_started) {
-                Some(Outcome::Value(value)) => values.push(value),
+                Some(Outcome::Value(value)) => {
+                    // A replica has two containers during a start-first update or a move, which may read the same queue.
+                    let highest = by_slot.entry(&task.slot).or_insert(value);
+                    *highest = value.max(*highest);
+                }
                 Some(Outcome::Error(error)) => return Err(format!("{}: {error}", task.name())),
                 None => is_complete = false,
             }
         }
+        let values = Vec::from_iter(by_slot.into_values());
         is_complete &= values.len() >= source.replicas().unwrap_or(0) as usize;
         let sum: f64 = values.iter().sum();
         if values.is_empty() {
