@@ -6,13 +6,13 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::FutureExt;
 use parking_lot::Mutex;
-use roster_agent_containers::Runtime;
+use roster_agent_containers::{Probed, Runtime};
 use roster_model::{id::TaskId, spec::MetricProbe};
 use roster_proto::wire::{self, metric_sample::Outcome};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{last_bytes, verdict::ProbeResult};
+use super::last_bytes;
 
 /// Half the time between two reports, so that jitter does not delay a command by a whole report.
 const JITTER: Duration = Duration::from_millis(500);
@@ -81,14 +81,21 @@ impl State {
 
 async fn run<R: Runtime>(runtime: Arc<R>, task: TaskId, probe: MetricProbe) -> Outcome {
     let _deferred = runtime.defer_snapshots(&task).await;
-    parse(&super::run(&*runtime, &task, &probe.command, probe.timeout).await.1)
+    match runtime.probe(&task, &probe.command, probe.timeout).await {
+        Ok(Probed { code: Some(code), output }) => parse(code, &output),
+        Ok(Probed { code: None, .. }) => {
+            Outcome::Error(format!("the command did not finish within its `timeout` of {:?}", probe.timeout))
+        }
+        Err(error) => Outcome::Error(error.to_string()),
+    }
 }
 
 /// The number is the last line, because programs print warnings first, and the output includes stderr.
-fn parse(ProbeResult { passed, output }: &ProbeResult) -> Outcome {
+fn parse(code: i32, output: &str) -> Outcome {
     let output = output.trim();
-    if !passed {
-        return Outcome::Error(format!("the command failed: {}", last_bytes(output.replace('\n', " "), ERROR_OUTPUT)));
+    if code != 0 {
+        let output = last_bytes(output.replace('\n', " "), ERROR_OUTPUT);
+        return Outcome::Error(format!("the command failed with exit code {code}, and printed {output:?}"));
     }
     let line = output.lines().next_back().unwrap_or_default().trim();
     match line.parse::<f64>() {
@@ -106,16 +113,13 @@ mod tests {
 
     #[test]
     fn only_a_finite_number_from_a_successful_command_is_a_value() {
-        let outcome = |passed, output: &str| parse(&ProbeResult { passed, output: output.to_owned() });
         for (output, value) in
             [("12\n", 12.0), ("Warning: insecure\r\n   0.5\r\n\n", 0.5), ("1e3", 1000.0), ("-2", -2.0)]
         {
-            assert_eq!(outcome(true, output), Outcome::Value(value));
+            assert_eq!(parse(0, output), Outcome::Value(value));
         }
-        for (passed, output) in
-            [(true, ""), (true, "NaN"), (true, "inf"), (true, "1e999"), (true, "3 jobs"), (false, "0")]
-        {
-            assert!(matches!(outcome(passed, output), Outcome::Error(_)), "{output}");
+        for (code, output) in [(0, ""), (0, "NaN"), (0, "inf"), (0, "1e999"), (0, "3 jobs"), (1, "0")] {
+            assert!(matches!(parse(code, output), Outcome::Error(_)), "{output}");
         }
     }
 }

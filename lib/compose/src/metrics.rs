@@ -19,6 +19,9 @@ const FORMS: &str = "write `NAME: COMMAND`, or `NAME: {command: COMMAND, interva
 
 /// Other tools use this key too, as in `x-metrics: {port: 9090}`, so a value of another form is only a warning.
 pub(super) fn read(context: &mut Context<'_>, service: &Fields<'_>) -> BTreeMap<String, MetricProbe> {
+    if let Some(entry) = service.get("deploy").and_then(|deploy| deploy.entry(KEY)) {
+        context.warning(entry.key_span, format!("`{KEY}` is ignored in `deploy`")).help("move it next to `deploy`");
+    }
     let Some(node) = service.get(KEY) else { return BTreeMap::new() };
     let Value::Mapping(entries) = &node.value else {
         context.warning(node.span, format!("`{KEY}` is ignored, because it is not a mapping")).help(FORMS);
@@ -28,6 +31,9 @@ pub(super) fn read(context: &mut Context<'_>, service: &Fields<'_>) -> BTreeMap<
         let message = format!("`{KEY}` is ignored, because {} has no command", quoted(&entry.key));
         context.warning(entry.key_span, message).help(FORMS);
         return BTreeMap::new();
+    }
+    if let Some(entry) = node.entry("command") {
+        context.warning(entry.key_span, "`command` is taken as the name of a metric").help(FORMS);
     }
     if let Some(entry) = entries.get(MAX_METRICS) {
         context
