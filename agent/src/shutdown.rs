@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use roster_agent_containers::{Phase, Runtime, RuntimeError};
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
@@ -45,7 +45,7 @@ pub async fn run(
     let (stopping, changes) = watch::channel(set.tasks.keys().cloned().collect_set());
     let stop = async move {
         if let Some(remote) = remote
-            && let Err(error) = leave_load_balancing(runtime, set, remote, announce).await
+            && let Err(error) = leave_load_balancing(runtime, set, remote, announce, grace).await
         {
             warn!("cannot leave load balancing: {}; some connections may fail", Chain(&error));
         }
@@ -60,6 +60,7 @@ async fn leave_load_balancing<R: Runtime>(
     set: &AssignmentSet,
     remote: &Remote,
     announce: impl Future<Output = Infallible>,
+    grace: Option<Duration>,
 ) -> Result<(), RuntimeError> {
     let mut tasks = BTreeMap::<TaskId, Local>::new();
     for observed in runtime.list().await? {
@@ -73,8 +74,21 @@ async fn leave_load_balancing<R: Runtime>(
         && !remote.hosts.others.is_empty()
         && let Some(exposure) = plan::exposure_at_shutdown(set, remote, &tasks)
     {
-        runtime.publish(&exposure).await?;
-        let Err(_elapsed) = tokio::time::timeout(WITHDRAWAL_TIME, announce).await;
+        // Other hosts reset their connections to a host that ignores probes, so the requests in flight finish first.
+        let mut draining = exposure.clone();
+        draining.directory.remote_hosts.ignores_probes = false;
+        runtime.publish(&draining).await?;
+        let drains = tasks.keys().map(|task| drain::wait_for_requests(runtime, task, drain_timeout(set, task, grace)));
+        let withdraw = async {
+            join_all(drains).await;
+            runtime.publish(&exposure).await?;
+            tokio::time::sleep(WITHDRAWAL_TIME).await;
+            Ok(())
+        };
+        return tokio::select! {
+            result = withdraw => result,
+            never = announce => match never {},
+        };
     }
     Ok(())
 }
@@ -108,9 +122,8 @@ pub(crate) async fn stop_all<R: Runtime>(
         for task in due {
             let spec = set.tasks.get(task).map(|assignment| &assignment.spec);
             let grace = grace.or(spec.map(|spec| spec.stop_grace_period)).unwrap_or(STOP_GRACE_PERIOD);
-            let drain_timeout = spec.map_or(Duration::ZERO, |spec| spec.drain_timeout().min(grace));
             stops.push(async move {
-                drain::wait_for_requests(runtime, task, drain_timeout).await;
+                drain::wait_for_requests(runtime, task, drain_timeout(set, task, Some(grace))).await;
                 stop(runtime, task, spec.map_or(&[], |spec| &spec.pre_stop), grace).await;
                 (task, runtime.remove(task).await)
             });
@@ -121,6 +134,11 @@ pub(crate) async fn stop_all<R: Runtime>(
         }
         alive.retain(|other| *other != task);
     }
+}
+
+fn drain_timeout(set: &AssignmentSet, task: &TaskId, grace: Option<Duration>) -> Duration {
+    let own = set.tasks.get(task).map_or(Duration::ZERO, |assignment| assignment.spec.drain_timeout());
+    grace.map_or(own, |grace| own.min(grace))
 }
 
 fn needs(dependent: &Assignment, other: &Assignment) -> bool {

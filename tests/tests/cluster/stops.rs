@@ -42,20 +42,26 @@ fn until_file_exists(cluster: &TestCluster, replica: &str, path: &str) {
     });
 }
 
+/// Sends it through h1, and returns when web.1 works on it.
+fn send_slow_request(cluster: &TestCluster) -> TcpStream {
+    let (client, address) = (cluster.done(cluster.lab.operator()), cluster.host("h1").address());
+    wait::until("a response", || client.within(|| get(address, 8080, "/")));
+    let mut stream = client.within(|| TcpStream::connect((address, 8080))).unwrap();
+    stream.set_read_timeout(Some(wait::TIMEOUT)).unwrap();
+    stream.write_all(b"GET /cgi-bin/slow HTTP/1.0\r\n\r\n").unwrap();
+    until_file_exists(cluster, "web.1", "/tmp/requested");
+    stream
+}
+
 #[test]
 #[ignore = "needs root"]
 fn a_request_in_flight_finishes_in_a_drain_and_a_scale_down() {
     let cluster = TestCluster::up(2, 1);
     cluster.apply(WEB);
-    let (client, address) = (cluster.done(cluster.lab.operator()), cluster.host("h1").address());
     let node = cluster.tasks()[0]["node"].as_str().unwrap().to_owned();
     for command in [&["node", "drain", &node][..], &["scale", "web=0"]] {
         cluster.until_running(1);
-        wait::until("a response", || client.within(|| get(address, 8080, "/")));
-        let mut stream = client.within(|| TcpStream::connect((address, 8080))).unwrap();
-        stream.set_read_timeout(Some(wait::TIMEOUT)).unwrap();
-        stream.write_all(b"GET /cgi-bin/slow HTTP/1.0\r\n\r\n").unwrap();
-        until_file_exists(&cluster, "web.1", "/tmp/requested");
+        let stream = send_slow_request(&cluster);
         cluster.ok(command);
         let response = io::read_to_string(stream).unwrap();
         assert!(response.ends_with("finished"), "{command:?}: {response:?}");
@@ -90,5 +96,20 @@ fn a_replica_that_was_scaled_away_delays_no_new_one() {
     until_file_exists(&cluster, "worker.2", "/stopping");
     cluster.ok(&["scale", "--detach", "worker=2"]);
     cluster.until_tasks("a new replica beside the stopping one", 3, |task| task["state"] == "Running");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_request_in_flight_finishes_when_its_host_shuts_down() {
+    let cluster = TestCluster::up(2, 1);
+    // The response takes longer than other hosts need to find a host failed.
+    let lines: Vec<&str> = WEB.lines().filter(|line| !line.contains("nslookup")).collect();
+    cluster.ok(&["node", "drain", "h1"]);
+    cluster.apply(&lines.join("\n").replace("sleep 1", "sleep 6"));
+    cluster.ok(&["node", "activate", "h1"]);
+    let stream = send_slow_request(&cluster);
+    cluster.stop("h2");
+    assert!(io::read_to_string(stream).unwrap().ends_with("finished"));
     cluster.down();
 }
