@@ -243,7 +243,7 @@ impl ProjectFiles {
             if !quiet {
                 report::print_update(update, &loaded.stack, &self.cluster);
             }
-            report::warn_of_update(update, &loaded.stack);
+            report::warn_of_update(update, loaded);
         }
         let mut compared = BTreeSet::new();
         for project in self.bound.iter().filter(|project| compared.insert(&project.mount.source)) {

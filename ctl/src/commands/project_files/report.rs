@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use roster_compose::{ProjectMount, quoted_word};
+use roster_compose::{Loaded, ProjectMount, quoted_word};
 use roster_model::spec::StackSpec;
 use roster_project_files::{
     layer::Files,
@@ -67,13 +67,16 @@ pub(super) fn print_update(update: &Update, stack: &StackSpec, cluster: &Cluster
     }
 }
 
-pub(super) fn warn_of_update(update: &Update, stack: &StackSpec) {
+pub(super) fn warn_of_update(update: &Update, loaded: &Loaded) {
+    let stack = &loaded.stack;
     let (mount, name) = (update.mount(), &stack.name);
     let (service, target) = (&mount.project.mount.service, &mount.project.mount.target);
     if !update.is_ignored {
         let ignored =
             update.unreported.ignored.iter().filter(|path| path.file_name().is_some_and(|name| name != ".env"));
-        let ignored = names(ignored.map(|path| mount.shown(path)));
+        let sources = Vec::from_iter(loaded.project_mounts.iter().map(|project| project.mount.source.clone()));
+        let ignored =
+            names(ignored.filter(|path| !sources.contains(&mount.source().join(path))).map(|path| mount.shown(path)));
         if !ignored.is_empty() {
             notice::warn(&format!(
                 "{name}: {target:?} leaves out what Git ignores: {ignored}. If {service} needs one, give it a mount of its own"
