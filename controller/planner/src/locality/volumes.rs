@@ -86,7 +86,9 @@ pub(crate) fn differ_by_slot(state: &ClusterState, service: &Service) -> bool {
 pub(crate) fn keeps<'a>(state: &'a ClusterState, service: &'a Service, slot: &Slot, node: &NodeId) -> Option<Data<'a>> {
     let pins = pins(state, service, service.task_spec(), slot);
     let is_sole = |pin: &&Pin<'_>| matches!(pin.data, Data::Volume(_)) || pin.nodes.len() == 1;
-    pins.iter().filter(is_sole).find(|pin| pin.nodes.contains(node)).map(|pin| pin.data)
+    // Users need to know about real data, rather than about a project directory that could be created again.
+    let is_as_sent = |data: &Data<'_>| matches!(data, Data::Volume(name) if state.volumes.get(*name).is_some_and(|volume| volume.is_as_sent));
+    pins.iter().filter(is_sole).filter(|pin| pin.nodes.contains(node)).map(|pin| pin.data).min_by_key(is_as_sent)
 }
 
 /// Whether the replica or one of its followers has data on the node, or might have without a record of it.

@@ -84,7 +84,7 @@ pub(super) fn left_by_removed_stacks(before: &ClusterState, service: &Service, p
     let mut warnings = Vec::new();
     for pin in pins.iter().filter(|pin| pin.is_new) {
         let Some(key) = pin.volume.as_str().strip_prefix(service.id.stack.as_str()) else { continue };
-        for volume in before.volumes.values().filter(|volume| volume.has_data()) {
+        for volume in before.volumes.values().filter(|volume| volume.has_data() && !volume.is_as_sent) {
             if let Some(stack) = &volume.stack
                 && volume.name.as_str().strip_prefix(stack.as_str()) == Some(key)
                 && before.services.keys().all(|id| id.stack != *stack)
