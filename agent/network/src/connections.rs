@@ -93,12 +93,32 @@ fn usually_waits_for_server(info: &TcpInfo) -> bool {
     let is_server_slow = server_acks > sent && server_acks >= received;
     // Long responses get bare ACKs from any client.
     let has_slow_long_responses = sent > received && server_acks >= received && received > MAX_INITIAL_ACKS;
-    is_client_fast && (is_server_slow || info.since_data_received < ACK_DELAY) || has_slow_long_responses
+    // TCP keepalive probes add bare ACKs on both sides, so then only the difference shows a slow server.
+    let has_excess_acks = server_acks > received
+        && received <= sent.saturating_add(1)
+        && server_acks.saturating_sub(client_acks) > received / 2;
+    is_client_fast && (is_server_slow || info.since_data_received < ACK_DELAY)
+        || has_slow_long_responses
+        || has_excess_acks
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn keepalive_probes_do_not_hide_a_waiting_client() {
+        let waiting = TcpInfo {
+            since_data_received: Duration::from_millis(788),
+            segments_sent: 57,
+            segments_received: 41,
+            data_segments_sent: 19,
+            data_segments_received: 20,
+            ..TcpInfo::default()
+        };
+        assert!(usually_waits_for_server(&waiting));
+        assert!(!usually_waits_for_server(&TcpInfo { segments_received: 60, ..waiting }));
+    }
 
     #[test]
     fn acknowledgements_decide_when_both_sides_sent_within_one_tick() {
