@@ -10,7 +10,6 @@ mod faults;
 mod histories;
 mod hypervisor;
 mod observer;
-mod project;
 
 use std::{
     env,
@@ -37,12 +36,9 @@ fn services_keep_serving_no_data_is_lost_and_status_is_true() {
     let duration = seconds.map(|text| Duration::from_secs(text.parse().expect("ROSTER_SOAK_SECONDS is a number")));
     // With this seed, the short run has every kind of fault, and its power cut and partition make a node go Down.
     let mut rng = Rng::seeded(1438);
-    let checkout = tempfile::tempdir().unwrap();
-    let cluster = TestCluster::up_with(5, 3, &programs(), |cluster| {
-        cluster.configure(heartbeat::SETTING, faults::HEARTBEAT);
-        cluster.lab.separate_files(checkout.path()).unwrap();
-    });
-    let mut soak = Soak::deploy(&cluster, checkout.path(), rng.another());
+    let cluster =
+        TestCluster::up_with(5, 3, &programs(), |cluster| cluster.configure(heartbeat::SETTING, faults::HEARTBEAT));
+    let mut soak = Soak::deploy(&cluster, rng.another());
     let check_singleton = || {
         let pids = sleepers(SINGLETON);
         assert!(pids.len() <= 1, "the singleton runs more than once: {pids:?}");

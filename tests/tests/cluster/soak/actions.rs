@@ -1,6 +1,6 @@
 //! The actions. Each begins and ends with a converged cluster that runs a working version.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, time::Duration};
 
 use nix::sys::signal::Signal;
 use roster_tests::{
@@ -17,7 +17,6 @@ use super::{
     faults, histories,
     hypervisor::{self, Absence},
     observer::{Observer, in_background, served_slot},
-    project,
 };
 use crate::{
     node,
@@ -103,8 +102,6 @@ impl Action {
 
 pub(super) struct Soak<'a> {
     cluster: &'a TestCluster,
-    /// A directory that no host sees.
-    checkout: &'a Path,
     observer: Observer<'a>,
     rng: Rng,
     writer: Writer,
@@ -114,9 +111,9 @@ pub(super) struct Soak<'a> {
 }
 
 impl<'a> Soak<'a> {
-    pub(super) fn deploy(cluster: &'a TestCluster, checkout: &'a Path, rng: Rng) -> Self {
+    pub(super) fn deploy(cluster: &'a TestCluster, rng: Rng) -> Self {
         let observer = Observer::new(cluster);
-        let mut soak = Self { cluster, checkout, observer, rng, writer: Writer::new(), writer_name: "db", version: 0 };
+        let mut soak = Self { cluster, observer, rng, writer: Writer::new(), writer_name: "db", version: 0 };
         soak.apply_writer();
         soak.apply_working_version();
         soak.verify();
@@ -221,12 +218,10 @@ impl<'a> Soak<'a> {
     fn inject_faults(&mut self) {
         let cluster = self.cluster;
         let mut acknowledged = Vec::new();
-        project::deploy(cluster, self.checkout);
         // A copy of the generator, so that a seed's faults do not depend on the histories.
         histories::run_during(cluster, self.rng.clone().another(), || {
             acknowledged = faults::apply_stacks_during(cluster, || self.run_fault_rounds());
         });
-        project::verify_and_remove(cluster, self.checkout);
         self.verify();
         let stacks = stacks(cluster);
         let lost: Vec<_> = acknowledged.iter().filter(|stack| !stacks.contains(*stack)).collect();
