@@ -92,6 +92,13 @@ fn upgrade_under_load(cluster: &TestCluster, port: u16) {
         let protocols: BTreeSet<_> = controllers.map(|controller| controller["protocol"].as_u64()).collect();
         if protocols.len() == 1 { Ok(()) } else { Err(status) }
     });
+    // A node stays Ready while its agent restarts.
+    for name in HOSTS {
+        wait::until("every agent to respond", || {
+            let output = cluster.rctl(&["exec", &format!("u/web.{name}"), "true"]);
+            if output.code == 0 { Ok(()) } else { Err(output) }
+        });
+    }
     assert!(count > 0 && failed.is_empty(), "{} of {count} failed: {failed:#?}", failed.len());
 }
 

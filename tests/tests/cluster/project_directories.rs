@@ -63,13 +63,14 @@ impl Project {
         self.ok("volume ls -q").stdout.lines().filter(|name| name.starts_with(prefix)).map(str::to_owned).collect()
     }
 
+    /// Waits until only the directories of these sources count as unwritten.
     #[track_caller]
-    fn until_only_conf_is_as_sent(&self) {
-        let expected = &self.volumes("shop_conf")[0];
+    fn until_as_sent(&self, sources: &[&str]) {
+        let expected = Vec::from_iter(sources.iter().map(|source| self.volumes(&format!("shop_{source}")).remove(0)));
         wait::until("the nodes to report which directory has data", || {
             let mut volumes = self.cluster.json(&["volume", "ls", "-o", "json"]);
             volumes.retain(|volume| volume["as_sent"] == true);
-            if volumes.len() == 1 && volumes[0]["name"] == *expected { Ok(()) } else { Err(volumes) }
+            if volumes.iter().map(|volume| &volume["name"]).eq(&expected) { Ok(()) } else { Err(volumes) }
         });
     }
 
@@ -89,25 +90,30 @@ impl Project {
 #[ignore = "needs root"]
 fn only_a_written_directory_keeps_its_replicas_on_a_failed_or_drained_node() {
     let project = Project::deploy(|cluster| cluster.configure(heartbeat::SETTING, "2s"));
+    project.until_as_sent(&["conf", "notes"]);
     project.ok("exec notebook.1 cp /notes/file /notes/work");
-    project.until_only_conf_is_as_sent();
+    project.until_as_sent(&["conf"]);
 
     project.cluster.kill("h2");
     project.until_running_on("h3", &["shop.1", "shop.2", "web.1", "web.2"]);
     assert_eq!(project.ok("exec web.1 cat /conf/file").stdout, "sent");
     project.cluster.start("h2");
+    // Until the agent reports, the tasks from before the failure are listed.
+    wait::until("the notebook to run with its file", || {
+        let output = project.cluster.rctl(&["exec", "shop/notebook.1", "cat", "/notes/work"]);
+        if output.stdout == "sent" { Ok(()) } else { Err(output) }
+    });
     project.until_running_on("h2", &["notebook.1", "notebook.2"]);
-    assert_eq!(project.ok("exec notebook.1 cat /notes/work").stdout, "sent");
     wait::until("the old directory to be kept", || {
         let volumes = project.cluster.json(&["volume", "ls", "-o", "json"]);
         if volumes.iter().any(|volume| volume["copy_role"] == "kept") { Ok(()) } else { Err(volumes) }
     });
 
-    project.until_only_conf_is_as_sent();
+    project.until_as_sent(&["conf"]);
     project.ok("node drain h3");
     assert_eq!(project.ok("exec web.2 cat /conf/file").stdout, "sent");
     project.ok("node activate h3");
-    project.until_only_conf_is_as_sent();
+    project.until_as_sent(&["conf"]);
     assert_eq!(project.cluster.rctl(&["node", "drain", "h2"]).code, 3);
     project.until_running_on("h2", &["notebook.1", "notebook.2"]);
     project.cluster.down();
