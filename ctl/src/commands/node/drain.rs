@@ -160,6 +160,8 @@ impl DrainTracker {
                 || !is_moving
                     && left.iter().all(is_pinned)
                     && (left.is_empty() || !drain_volumes::is_moving(options, nodes).await?)
+                    // A volume's move may have ended since the tasks were listed.
+                    && left_on(client, nodes).await?.len() == left.len()
             {
                 return Ok(left);
             }
