@@ -56,7 +56,7 @@ pub(super) async fn apply(args: cli::Apply, options: &ConnectOptions) -> Result<
         );
     }
     guard.confirm(&client).await?;
-    sources.prepare(Purpose::Apply, args.quiet, &mut client, options).await?;
+    let project = sources.prepare(Purpose::Apply, args.quiet, &mut client, options).await?;
     let (wanted, loaded) = (sources.wanted(), &sources.loaded);
     let apply =
         Apply { prune: args.spec.prune, force: args.force, skip_snapshots: args.no_snapshot, ..Apply::new(&wanted) };
@@ -76,6 +76,7 @@ pub(super) async fn apply(args: cli::Apply, options: &ConnectOptions) -> Result<
     // The nodes have pulled their images by now.
     warn(warnings::check_images(&transport, &loaded.stack, review.unchecked).await);
     if ending == Outcome::Done && !waiting.detach {
+        project.warn_of_late_writes().await;
         first_starts::warn_of_interrupted(&client, &plan).await;
         if !args.quiet {
             addresses::print(&client, &loaded.stack).await;

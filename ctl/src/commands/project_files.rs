@@ -13,6 +13,7 @@ mod one_shots;
 pub(super) mod plain_mounts;
 mod report;
 mod seed;
+mod unmounted;
 mod update;
 
 use std::{
@@ -34,7 +35,8 @@ use self::{
     cluster::Cluster,
     decision::{Candidate, Local, Treatment},
     mounts::StoredMount,
-    node_files::{NodeFiles, optional},
+    node_files::NodeFiles,
+    unmounted::Unmounted,
     update::{Packer, Update},
 };
 pub(super) use self::{consent::Consent, decision::Policy};
@@ -53,6 +55,7 @@ pub(super) struct ProjectFiles {
     stored: Vec<StoredMount>,
     /// The mounts that use their own path on a node.
     bound: Vec<ProjectMount>,
+    unmounted: Unmounted,
     updates: Vec<Update>,
     /// The positions in `updates` of the ignored sources that are sent.
     seeds: Vec<usize>,
@@ -74,7 +77,9 @@ impl ProjectFiles {
         }
         if !loaded.project_mounts.is_empty() {
             this.cluster = Cluster::read(loaded, client, options).await?;
-            this.leave_unwritten_directories(loaded).await;
+            if let Some(nodes) = &this.nodes {
+                this.unmounted = Unmounted::select(loaded, &mut this.cluster, nodes).await;
+            }
         }
         let candidates = Vec::from_iter(loaded.project_mounts.iter().map(|mount| candidate(mount, &loaded.sent)));
         let treatments = decision::decide(&loaded.stack, &candidates, &this.cluster, policy, sent_files::is_sendable);
@@ -90,26 +95,10 @@ impl ProjectFiles {
         Ok(this)
     }
 
-    /// Once its last mount becomes read-only, a directory without data gives way to sent files, so replicas can spread.
-    async fn leave_unwritten_directories(&mut self, loaded: &Loaded) {
-        let (Some(nodes), writable) = (&self.nodes, mounts::writable_sources(loaded)) else { return };
-        for project in &loaded.project_mounts {
-            let Some(mount) = self.cluster.stored_mount(&loaded.stack.name, project) else { continue };
-            let is_unchanged = self.cluster.deployed_mount(&project.mount) == Some(&mount.mount());
-            let mut others =
-                self.cluster.deployed.iter().filter(|(name, _)| !loaded.stack.services.contains_key(*name));
-            let has_writer =
-                writable.iter().any(|source| source.starts_with(&mount.root) || mount.root.starts_with(source))
-                    || others.any(|(_, spec)| spec.task.writable_volumes().any(|name| *name == mount.volume));
-            let mut is_left = !is_unchanged && !has_writer && has_content(&mount.root).unwrap_or(false);
-            for node in &self.cluster.volumes[&mount.volume] {
-                // A directory that cannot be read may have data.
-                let remote = nodes.stored(&mount.whole_directory(), node);
-                is_left = is_left && optional(remote.is_as_sent()).await.unwrap_or(false);
-            }
-            if is_left {
-                self.cluster.volumes.remove(&mount.volume);
-            }
+    /// Call this once an apply has stopped the old replicas, which may have written after [`Self::decide`].
+    pub(super) async fn warn_of_late_writes(&self) {
+        if let Some(nodes) = &self.nodes {
+            self.unmounted.check_again(nodes).await;
         }
     }
 

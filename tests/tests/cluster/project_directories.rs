@@ -144,3 +144,25 @@ fn only_volume_rm_deletes_a_written_directory_and_imports_find_its_files() {
     assert_eq!(project.ok("exec notebook.1 cat /notes/work /notes/more").stdout, "sentsent");
     project.cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_write_while_a_mount_becomes_read_only_is_reported_and_kept() {
+    const WARNING: &str = "a container wrote to";
+    let project = Project::deploy(|_| {});
+    let file = project.checkout.path().join("compose.yaml");
+    let writer = FILE.replace("{<<: *web,", "{<<: *web, pre_stop: [{command: 'cp /notes/file /notes/late'}],");
+    project.ok("rm shop/notebook");
+    fs::write(&file, writer).unwrap();
+    project.ok("apply");
+
+    fs::write(&file, FILE.replace("']", ":ro']")).unwrap();
+    for command in ["apply", "plan"] {
+        let warnings = project.ok(command).stderr;
+        assert!(warnings.matches(WARNING).count() == 1 && warnings.contains("`rctl fetch ./notes`"), "{warnings}");
+    }
+    project.ok("rm -v shop/");
+    project.ok("fetch ./notes");
+    assert_eq!(fs::read_to_string(project.checkout.path().join("notes/late")).unwrap(), "sent");
+    project.cluster.down();
+}

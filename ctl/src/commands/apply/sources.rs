@@ -81,7 +81,7 @@ impl Sources {
         quiet: bool,
         client: &mut Client,
         options: &ConnectOptions,
-    ) -> Result<(), Error> {
+    ) -> Result<ProjectFiles, Error> {
         let policy = Policy { send_files: self.send_files, ..Policy::default() };
         let mut project = ProjectFiles::decide(&mut self.loaded, policy, client, options).await?;
         share_builds(&mut self.loaded, client).await?;
@@ -119,7 +119,7 @@ impl Sources {
             sent.upload(options).await?;
             project.prepare_directories(&self.wanted(), client).await?;
         }
-        Ok(())
+        Ok(project)
     }
 
     /// Selects the dependencies that are not deployed, or are stopped.
