@@ -17,6 +17,7 @@ pub mod context;
 pub mod converge;
 pub mod detach_keys;
 pub mod diagnosis;
+pub mod drain;
 mod endpoint;
 mod error;
 pub mod force;

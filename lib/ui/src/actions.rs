@@ -2,6 +2,7 @@
 
 mod action;
 mod compose;
+mod drain;
 
 use std::collections::BTreeMap;
 
@@ -72,6 +73,7 @@ pub(crate) struct Confirmed {
 enum Call {
     Apply { wanted: Wanted, prune: bool, file: Option<Box<Loaded>>, warnings: Vec<String> },
     Change(Change),
+    Drain(String),
     RemoveContainer(String),
     Kill(String),
     BeginFault(Fault, u32),
@@ -81,9 +83,6 @@ enum Call {
 async fn call(app: &App, action: Action, purpose: Purpose) -> Result<Call> {
     let rollout = |target, action: change_rollout_request::Action| {
         Call::Change(Change::Rollout(wire::ChangeRolloutRequest { target, action: action.into() }))
-    };
-    let availability = |node, availability: Availability| {
-        Call::Change(Change::Availability(wire::SetAvailabilityRequest { node, availability: availability.into() }))
     };
     Ok(match action {
         Action::Apply { text, stack, prune } => {
@@ -104,8 +103,11 @@ async fn call(app: &App, action: Action, purpose: Purpose) -> Result<Call> {
         Action::Remove { target } => Call::Change(Change::Remove(filter(target))),
         Action::Resume { service } => rollout(service, change_rollout_request::Action::Resume),
         Action::Undo { service } => rollout(service, change_rollout_request::Action::Undo),
-        Action::Drain { node } => availability(node, Availability::Drain),
-        Action::Activate { node } => availability(node, Availability::Active),
+        Action::Drain { node } => Call::Drain(node),
+        Action::Activate { node } => Call::Change(Change::Availability(wire::SetAvailabilityRequest {
+            node,
+            availability: Availability::Active.into(),
+        })),
         Action::Kill { replica } => Call::Kill(replica),
         Action::Freeze { replica, seconds } => Call::BeginFault(
             Fault::Squeeze(wire::SqueezeFault { target: replica, nano_cpus: 0, freeze: true }),
@@ -164,6 +166,7 @@ pub(crate) async fn plan(State(app): Shared, Json(action): Json<Action>) -> Resu
             }
         }
         Call::Change(change) => Plan { command, services: preview(&app, change).await?, ..Plan::default() },
+        Call::Drain(node) => Plan { command, services: drain::plan(&app, &node).await?, ..Plan::default() },
         Call::RemoveContainer(id) => {
             Plan { command, services: preview(&app, Change::Remove(lookup::by_service(&id))).await?, ..Plan::default() }
         }
@@ -216,6 +219,7 @@ pub(crate) async fn run(State(app): Shared, Json(Confirmed { action, base }): Js
         Call::Change(Change::Remove(filter)) => {
             control.remove_stack(wire::RemoveStackRequest { stack: filter.stack.unwrap_or_default() }).await?;
         }
+        Call::Drain(node) => failures = drain::begin(&app, &node).await?,
         Call::RemoveContainer(container) => {
             app.containers().remove(wire::RemoveContainerRequest { container, force: true, volumes: false }).await?;
         }

@@ -3,13 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use roster_client::{ConnectOptions, Volumes};
+use roster_client::{ConnectOptions, Volumes, drain};
 use roster_model::{
     report::{CopyRole, ServiceView, VolumeView},
     spec::Mode,
 };
-use roster_proto::wire;
-use tonic::Code;
 
 use crate::{
     cli::Drain,
@@ -35,7 +33,7 @@ pub(super) async fn move_all(
             let mut request = moves::request(volume.name.to_string(), &args.limits);
             request.force = args.force;
             if (volume.name.is_of_replica() || !args.volumes)
-                && !must_move(client, &volume, &request, nodes, args.volumes).await?
+                && drain::needed_move(client, &volume, &request, nodes, args.volumes).await?.is_none()
             {
                 return Ok(Outcome::Done);
             }
@@ -60,35 +58,6 @@ pub(super) async fn move_all(
     }
     let details = failures.concat() + "The nodes stay drained, and the same command tries again.";
     Err(Error::NotConverged { summary: "not all volumes have moved:\n".to_owned(), details })
-}
-
-/// Whether the volume keeps a replica on one of the nodes, and takes no data in a named volume along that the user has
-/// not asked to move. If it cannot move, the drain reports its replica.
-async fn must_move(
-    client: &mut Volumes,
-    volume: &VolumeView,
-    request: &wire::MoveVolumeRequest,
-    nodes: &BTreeSet<String>,
-    with_named: bool,
-) -> Result<bool, Error> {
-    if !follows_replicas(volume) {
-        return Ok(false);
-    }
-    match client
-        .r#move(wire::MoveVolumeRequest { dry_run: true, ..request.clone() })
-        .await
-        .map(tonic::Response::into_inner)
-    {
-        Ok(moved) => Ok(nodes.contains(&moved.from)
-            && (moved.has_anonymous_data || volume.is_as_sent)
-            && (with_named || listed(client, moved.volumes, false).await?.iter().all(follows_replicas))),
-        Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented) => Ok(false),
-        Err(status) => Err(status.into()),
-    }
-}
-
-fn follows_replicas(volume: &VolumeView) -> bool {
-    volume.name.is_of_replica() || volume.is_as_sent && !volume.services.is_empty()
 }
 
 /// Whether an anonymous volume or a project directory is on its way from one of the nodes.

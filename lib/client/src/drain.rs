@@ -1,0 +1,57 @@
+//! The volumes that leave a drained node with their replicas: anonymous volumes with data, and project directories with
+//! only the sent files.
+
+use std::collections::BTreeSet;
+
+use roster_model::report::VolumeView;
+use roster_proto::wire;
+use tonic::Code;
+
+use crate::{Error, Volumes, all};
+
+/// Describes the moves that a drain of the node needs, one for each group of volumes.
+pub async fn needed_moves(client: &mut Volumes, node: &str) -> Result<Vec<wire::VolumeMove>, Error> {
+    let nodes = BTreeSet::from([node.to_owned()]);
+    let mut moves: Vec<wire::VolumeMove> = Vec::new();
+    for volume in list(client, Vec::new()).await? {
+        let request = wire::MoveVolumeRequest { name: volume.name.to_string(), ..Default::default() };
+        let is_used_there = !volume.services.is_empty() && volume.nodes.iter().any(|holder| holder.as_str() == node);
+        if is_used_there && !moves.iter().any(|moved| moved.volumes.contains(&request.name)) {
+            moves.extend(needed_move(client, &volume, &request, &nodes, false).await?);
+        }
+    }
+    Ok(moves)
+}
+
+/// Describes the volume's move, if the volume keeps a replica on one of the nodes and can move. A move that includes
+/// the data of a named volume needs `with_named`.
+pub async fn needed_move(
+    client: &mut Volumes,
+    volume: &VolumeView,
+    request: &wire::MoveVolumeRequest,
+    nodes: &BTreeSet<String>,
+    with_named: bool,
+) -> Result<Option<wire::VolumeMove>, Error> {
+    if !follows_replicas(volume) {
+        return Ok(None);
+    }
+    let moved = match client.r#move(wire::MoveVolumeRequest { dry_run: true, ..request.clone() }).await {
+        Ok(response) => response.into_inner(),
+        // The drain reports the replica that stays.
+        Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented) => return Ok(None),
+        Err(status) => return Err(status.into()),
+    };
+    let is_needed = nodes.contains(&moved.from)
+        && (moved.has_anonymous_data || volume.is_as_sent)
+        && (with_named || list(client, moved.volumes.clone()).await?.iter().all(follows_replicas));
+    Ok(is_needed.then_some(moved))
+}
+
+fn follows_replicas(volume: &VolumeView) -> bool {
+    volume.name.is_of_replica() || volume.is_as_sent && !volume.services.is_empty()
+}
+
+async fn list(client: &mut Volumes, names: Vec<String>) -> Result<Vec<VolumeView>, Error> {
+    let request = wire::ListVolumesRequest { names, measure: false, spares_data: true };
+    all(client.list(request).await?.into_inner().volumes)
+}
