@@ -95,6 +95,21 @@ fn only_a_project_directory_with_data_waits_for_its_node() {
 }
 
 #[test]
+fn the_guarantees_hold_when_the_replicas_of_a_project_directory_are_replaced() {
+    let (write, move_directory) = (Action::WriteProjectFile, Action::Volume(hosts::PROJECT, VolumeAction::Move));
+    play(&[
+        (Action::Service("site", ServiceAction::Restart), 200),
+        (move_directory, 100),
+        (write, 0),
+        (move_directory, 100),
+    ]);
+    for policy in [Policy::Default, Policy::TwoAtOnce] {
+        let update = Action::Apply { service: "site", app: App::ExitsAtOnce, policy };
+        play(&[(write, 0), (update, 100), (Action::Replica("site", 0, ReplicaAction::Kill), 100)]);
+    }
+}
+
+#[test]
 fn the_guarantees_hold_without_spare_replicas() {
     let update = |service| (Action::Apply { service, app: App::ExitsAtOnce, policy: Policy::Default }, 20);
     for node in NODES {

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use roster_controller_core::state::{ClusterState, Service};
+use roster_controller_core::state::{ClusterState, MovePhase, Service};
 use roster_model::{
     cause::{Cause, StopReason},
     id::{ServiceId, Slot},
@@ -77,9 +77,7 @@ impl Checker<'_> {
         let own = &replicas[&stopped.slot];
         let is_move = stopped.version == self.world.state.services[service].spec_version;
         let is_repair = !is_move && own.iter().filter(|it| it.exit.is_some() && it.stop.is_none()).count() >= 2;
-        // The move of a volume stops all the replicas that share it.
-        let moves_together = stopped.mounts_project() && matches!(stopped.stop, Some((StopReason::Restarted, _)));
-        if is_surplus(stopped) || moves_together {
+        if is_surplus(stopped) {
             return;
         }
         if matches!(stopped.stop, Some((StopReason::Updated, _))) {
@@ -99,6 +97,11 @@ impl Checker<'_> {
             let is_met = answers || !has_host || wanted.is_none_or(|it| it.replicas() == Some(0));
             self.require(is_met, "no stop while a dependency is failing", service);
         }
+        // The move of a volume stops all the replicas that share it.
+        let volume_move = stopped.volume.as_ref().and_then(|volume| self.world.state.move_of(volume));
+        if stopped.mounts_project() && volume_move.is_some_and(|moved| moved.phase == MovePhase::Stopping) {
+            return;
+        }
         // A replica that was already stopping is not told that it has been scaled away.
         let count = replicas.values().filter(|runs| !is_surplus(runs[runs.len() - 1])).count();
         let is_shrinking = self.world.state.services[service].replicas().is_some_and(|wanted| count > wanted as usize);
@@ -117,6 +120,7 @@ impl Checker<'_> {
         };
         let down = replicas.values().filter(is_down).count();
         let parallelism = self.world.state.services[service].update_policy().parallelism as usize;
+        // Replicas that share one directory do not replicate it.
         if stopped.volume.is_some() && !stopped.mounts_project() && parallelism == 1 && count >= 3 {
             let serving = self.serving(service);
             self.require(2 * serving > count || 2 * (serving + 1) <= count, "a database keeps its majority", service);
@@ -192,24 +196,17 @@ impl Checker<'_> {
         if let Some(volume) = &new.volume {
             let has_data = self.hosts.data.get(volume).is_none_or(|node| *node == new.node);
             self.require(has_data, "a container starts with its data", service);
-            if new.mounts_project() {
-                let mut others =
-                    self.hosts.containers.iter().filter(|other| other.mounts_project() && other.exit.is_none());
-                return self.require(
-                    others.all(|other| other.node == new.node),
-                    "a project directory is shared",
-                    service,
-                );
-            }
-            let has_writer = self
-                .hosts
-                .containers
-                .iter()
-                .any(|it| it.volume == new.volume && (it.exit.is_none() || it.is_isolated && it.node == new.node));
+            let users = || self.hosts.containers.iter().filter(|other| other.volume == new.volume);
+            let is_on_one_node = users().all(|other| other.exit.is_some() || other.node == new.node);
+            self.require(is_on_one_node, "a volume is used on one node", service);
+            // The file asks for several writers of the project directory, so these rules apply to each of its replicas.
+            let predecessors = || users().filter(|other| !new.mounts_project() || other.slot == new.slot);
+            let has_writer =
+                predecessors().any(|other| other.exit.is_none() || other.is_isolated && other.node == new.node);
             self.require(!has_writer, "a volume has one writer", service);
             let record = &self.world.state.services[service];
             let is_fallback = record.is_held_as_failed() && new.version < record.spec_version;
-            let last = self.hosts.containers.iter().rfind(|it| it.volume == new.volume && it.age > 0);
+            let last = predecessors().rfind(|other| other.age > 0);
             let has_migrated = last.is_some_and(|last| last.version > new.version && last.image != new.image);
             self.require(!is_fallback || !has_migrated, "no fallback runs on data that another image has had", service);
         }
