@@ -61,6 +61,8 @@ fn written_data<'a>(state: &'a ClusterState, service: &'a Service) -> BTreeSet<D
     let named = spec
         .task
         .writable_volumes()
+        // Replicas that share a volume, such as a project directory, do not replicate it.
+        .filter(|name| name.is_template() || spec.is_single())
         .filter(|name| state.volumes.get(*name).is_none_or(|volume| volume.spec.is_local()));
     let anonymous = service.anonymous_volumes.keys().take_while(|_| spec.is_single()).filter(|name| {
         state.anonymous_volume(name).is_some_and(|volume| volume.node.is_some_and(|node| volume.has_data_on(node)))

@@ -110,6 +110,15 @@ fn the_guarantees_hold_when_the_replicas_of_a_project_directory_are_replaced() {
 }
 
 #[test]
+fn the_replicas_of_a_project_directory_do_not_count_towards_a_majority() {
+    let scale = Action::Service("shard", ServiceAction::Scale(3));
+    let restart = Action::Service("shard", ServiceAction::Restart);
+    for node in NODES {
+        play(&[(scale, 100), (Action::Node(node, NodeAction::PowerOff), 400), (restart, 100)]);
+    }
+}
+
+#[test]
 fn the_guarantees_hold_without_spare_replicas() {
     let update = |service| (Action::Apply { service, app: App::ExitsAtOnce, policy: Policy::Default }, 20);
     for node in NODES {
@@ -385,7 +394,10 @@ fn a_member_that_waits_for_a_dependency_counts_as_down_unless_it_waits_for_the_n
         apply_file(&mut simulation);
         for _ in 0..100 {
             simulation.run(9);
-            let members = simulation.hosts.running().filter(|it| it.volume.is_some() && it.stop.is_none());
+            let members = simulation
+                .hosts
+                .running()
+                .filter(|run| run.volume.is_some() && !run.mounts_project() && run.stop.is_none());
             assert!(web_needs_db || members.count() >= 2, "{:#?}", simulation.world.events);
         }
         simulation.file.keys().for_each(|service| simulation.checker().check_repaired(&service_id(service)));
