@@ -10,6 +10,7 @@ mod faults;
 mod histories;
 mod hypervisor;
 mod observer;
+mod project;
 
 use std::{
     env,

@@ -17,6 +17,7 @@ use super::{
     faults, histories,
     hypervisor::{self, Absence},
     observer::{Observer, in_background, served_slot},
+    project,
 };
 use crate::{
     node,
@@ -218,10 +219,12 @@ impl<'a> Soak<'a> {
     fn inject_faults(&mut self) {
         let cluster = self.cluster;
         let mut acknowledged = Vec::new();
+        project::deploy(cluster);
         // A copy of the generator, so that a seed's faults do not depend on the histories.
         histories::run_during(cluster, self.rng.clone().another(), || {
             acknowledged = faults::apply_stacks_during(cluster, || self.run_fault_rounds());
         });
+        project::verify_and_remove(cluster);
         self.verify();
         let stacks = stacks(cluster);
         let lost: Vec<_> = acknowledged.iter().filter(|stack| !stacks.contains(*stack)).collect();
