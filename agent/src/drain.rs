@@ -6,7 +6,7 @@ use roster_agent_containers::Runtime;
 use roster_agent_network::InboundConnection;
 use roster_model::{id::TaskId, spec::MAX_DRAIN_TIME};
 use tokio::time::{Instant, sleep};
-use tracing::info;
+use tracing::{info, warn};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A client that has just connected is about to send a request. After this time, the connection is a pool's spare.
@@ -16,22 +16,29 @@ const MAX_FIRST_REQUEST_AGE: Duration = Duration::from_secs(60);
 /// Kept-alive connections can bring further requests forever, so the wait for a gap between those is shorter.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Waits until the container, which has left load balancing, has no request in flight.
-pub(crate) async fn wait_for_requests<R: Runtime>(runtime: &R, task: &TaskId, timeout: Duration) {
-    let began = Instant::now();
-    while began.elapsed() < timeout {
-        let waited = began.elapsed();
-        match runtime.inbound_connections(task).await {
-            Ok(connections) if connections.iter().any(|connection| delays_stop(connection, waited)) => {}
-            Ok(_) => return,
+/// Waits until the container, which has left load balancing, has no request in flight. Returns the number of requests
+/// that remain at the timeout.
+pub(crate) async fn wait_for_requests<R: Runtime>(runtime: &R, task: &TaskId, timeout: Duration) -> u32 {
+    let (began, mut waited, mut in_flight) = (Instant::now(), Duration::ZERO, 0u32);
+    while waited < timeout {
+        waited = began.elapsed();
+        in_flight = match runtime.inbound_connections(task).await {
+            Ok(connections) => connections.iter().map(|connection| u32::from(delays_stop(connection, waited))).sum(),
             // Usually the container has exited.
-            Err(error) => return info!(%task, "cannot wait for requests in flight: {error}"),
+            Err(error) => {
+                info!(%task, "cannot wait for requests in flight: {error}");
+                0
+            }
+        };
+        if in_flight == 0 {
+            break;
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(POLL_INTERVAL.min(timeout.saturating_sub(waited))).await;
     }
-    if !timeout.is_zero() {
-        info!(%task, "requests are still in flight after {timeout:?}; stopping the container anyway");
+    if in_flight > 0 {
+        warn!(%task, in_flight, "requests are still in flight after {timeout:?}; stopping the container anyway");
     }
+    in_flight
 }
 
 fn delays_stop(connection: &InboundConnection, waited: Duration) -> bool {
@@ -82,8 +89,8 @@ mod tests {
                 request_age,
                 ..Default::default()
             }]);
-            wait_for_requests(&runtime, &id("a"), Duration::from_secs(8)).await;
-            assert_eq!(began.elapsed().as_secs(), expected, "{case}");
+            let unfinished = wait_for_requests(&runtime, &id("a"), Duration::from_secs(8)).await;
+            assert_eq!((began.elapsed().as_secs(), unfinished), (expected, u32::from(expected == 8)), "{case}");
         }
     }
 }

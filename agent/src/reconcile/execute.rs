@@ -12,10 +12,7 @@ pub(super) async fn execute<R: Runtime>(runtime: &R, step: &Step) -> Result<Done
         Step::PostStart { assignment } => {
             hooks::post_start(runtime, &assignment.task, &assignment.spec.post_start).await.map(|()| Done::Nothing)
         }
-        Step::Drain { task, timeout } => {
-            drain::wait_for_requests(runtime, task, *timeout).await;
-            Ok(Done::Nothing)
-        }
+        Step::Drain { task, timeout } => Ok(Done::Drained(drain::wait_for_requests(runtime, task, *timeout).await)),
         Step::PreStop { task, hooks, grace, .. } => {
             hooks::pre_stop(runtime, task, hooks, *grace).await;
             Ok(Done::Nothing)

@@ -108,8 +108,8 @@ pub struct Facts {
     pub grace: Duration,
     /// See [`TaskSpec::drain_timeout`].
     pub drain_timeout: Duration,
-    /// The wait for its requests in flight has ended.
-    pub is_drained: bool,
+    /// The requests that were still in flight, once the wait for them has ended.
+    pub unfinished_requests: Option<u32>,
     /// The `pre_stop` hooks of the last assignment seen.
     pub pre_stop: Vec<Hook>,
     /// It is a plain container: its health is only reported, and its exit code matters even if it was told to stop.
@@ -149,6 +149,8 @@ pub enum Done {
     Started(Started),
     /// Whether the container was kept for inspection: there was something to keep, and enough disk space.
     Kept(bool),
+    /// The number of requests that are still in flight.
+    Drained(u32),
     Nothing,
 }
 
@@ -187,7 +189,7 @@ impl Default for Facts {
             acknowledged: false,
             grace: STOP_GRACE_PERIOD,
             drain_timeout: Duration::ZERO,
-            is_drained: false,
+            unfinished_requests: None,
             pre_stop: Vec::new(),
             is_plain: false,
         }
@@ -248,7 +250,7 @@ impl Local {
             (Verb::PostStart, Done::Nothing) => facts.post_started = true,
             (Verb::Freeze, Done::Nothing) => facts.frozen = true,
             (Verb::Thaw, Done::Nothing) => facts.frozen = false,
-            (Verb::Drain, Done::Nothing) => facts.is_drained = true,
+            (_, Done::Drained(unfinished)) => facts.unfinished_requests = Some(unfinished),
             (Verb::Stop, Done::Nothing) => {
                 facts.frozen = false;
                 if let Some(stopping) = &mut facts.stopping {
@@ -560,7 +562,11 @@ pub fn ended_status(desired_stop: Option<&StopReason>, facts: &Facts, ended: &En
     let was_killed = facts.stopping.as_ref().is_some_and(|stopping| stopping.killed.is_some());
     // A period of zero asks for the kill, and the other causes already show a failure or the signal.
     let needs_warning = was_killed && !facts.grace.is_zero() && matches!(cause, Cause::Stopped { .. });
-    TaskStatus { killed_after: needs_warning.then_some(facts.grace), ..last_status(state, cause, ended.at, facts) }
+    TaskStatus {
+        killed_after: needs_warning.then_some(facts.grace),
+        unfinished_requests: facts.unfinished_requests.unwrap_or(0),
+        ..last_status(state, cause, ended.at, facts)
+    }
 }
 
 fn by_exit(ended: &Ended) -> (TaskState, Cause) {

@@ -348,7 +348,10 @@ fn stop(task: TaskId, why: Why, grace: Duration, facts: &Facts, now: Moment) -> 
 
 /// A container that has failed or is paused would not respond.
 fn needs_drain(why: &Why, facts: &Facts) -> bool {
-    matches!(why, Why::Told(_)) && !facts.frozen && !facts.is_drained && !facts.drain_timeout.is_zero()
+    matches!(why, Why::Told(_))
+        && !facts.frozen
+        && facts.unfinished_requests.is_none()
+        && !facts.drain_timeout.is_zero()
 }
 
 fn kill_due(stopping: &Stopping) -> BootTime {

@@ -133,6 +133,9 @@ pub struct TaskStatus {
     /// The grace period after which its agent killed it. Only in reports: the controllers turn it into an event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub killed_after: Option<Duration>,
+    /// The requests in flight when the wait before its stop timed out. Only in reports, like `killed_after`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unfinished_requests: u32,
 }
 
 /// Why a running task is not up, although it may be able to serve.
@@ -343,6 +346,7 @@ impl TaskStatus {
             handling: Handling::NoTraffic,
             was_signaled: false,
             killed_after: None,
+            unfinished_requests: 0,
         }
     }
 

@@ -152,6 +152,7 @@ impl From<TaskStatus> for wire::TaskStatus {
             oom_kills: status.oom_kills,
             healthy_for: status.healthy_for.map(micros),
             killed_after: status.killed_after.map(micros),
+            unfinished_requests: status.unfinished_requests,
             is_listening: status.is_listening,
             data_left_behind: status
                 .data_left_behind
@@ -176,6 +177,7 @@ impl TryFrom<wire::TaskStatus> for TaskStatus {
             handling: Handling::default(),
             was_signaled: false,
             killed_after: status.killed_after.map(Duration::from_micros),
+            unfinished_requests: status.unfinished_requests,
             listeners: optional("listeners", status.listeners)?.map(Box::new),
             state: enumeration::<wire::TaskState, _>("state", status.state)?,
             since: Timestamp(status.since),

@@ -42,6 +42,13 @@ fn until_file_exists(cluster: &TestCluster, replica: &str, path: &str) {
     });
 }
 
+fn until_warning(cluster: &TestCluster, text: &str) {
+    wait::until(text, || {
+        let warnings = cluster.ok(&["events", "--severity", "warning"]);
+        if warnings.contains(text) { Ok(()) } else { Err(warnings) }
+    });
+}
+
 /// Sends it through h1, and returns when web.1 works on it.
 fn send_slow_request(cluster: &TestCluster) -> TcpStream {
     let (client, address) = (cluster.done(cluster.lab.operator()), cluster.host("h1").address());
@@ -71,10 +78,22 @@ fn a_request_in_flight_finishes_in_a_drain_and_a_scale_down() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_request_that_outlasts_the_wait_causes_a_warning() {
+    let cluster = TestCluster::up(1, 1);
+    cluster.apply(&WEB.replace("sleep 1", "sleep 600").replace("init: true", "init: true, stop_grace_period: 2s"));
+    let _stream = send_slow_request(&cluster);
+    cluster.ok(&["scale", "web=0"]);
+    until_warning(&cluster, "web.1 still had 1 request in flight on h1");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_kill_is_a_warning_and_a_longer_grace_period_applies_at_once() {
     let cluster = TestCluster::up(1, 1);
     cluster.apply(&workers(2, "1s"));
     cluster.apply(&workers(1, "1s"));
+    until_warning(&cluster, "worker.2 was killed");
     let why = cluster.ok(&["why", "worker"]);
     assert!(why.contains("worker.2 was killed on h1") && why.contains("updated from 2 to 1 replicas"), "{why}");
 

@@ -297,11 +297,8 @@ impl Host {
                 *self.restarts.entry(task.clone()).or_default() += 1;
                 self.journal.insert(task.clone(), (Some(restarts.at), None));
             }
-            Step::Abandon { .. }
-            | Step::Forget { .. }
-            | Step::PostStart { .. }
-            | Step::Drain { .. }
-            | Step::PreStop { .. } => {}
+            Step::Drain { .. } => return Done::Drained(0),
+            Step::Abandon { .. } | Step::Forget { .. } | Step::PostStart { .. } | Step::PreStop { .. } => {}
         }
         Done::Nothing
     }

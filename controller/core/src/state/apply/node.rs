@@ -351,6 +351,7 @@ impl Edit<'_> {
             handling: if impairment.is_some() { task.status.handling } else { Handling::default() },
             was_signaled: task.status.was_signaled,
             killed_after: None,
+            unfinished_requests: 0,
             oom_kills,
             local_restarts,
             healthy_for,
@@ -400,6 +401,16 @@ impl Edit<'_> {
             self.emit_task(health_action(next.status.health), &next, || {
                 format!("{} is {} on {node}", next.name(), next.status.health)
             });
+        }
+        let unfinished = report.status.unfinished_requests;
+        if unfinished > 0 && self.state.controllers_support(CONVERGENCE) {
+            let requests = if unfinished == 1 { "1 request".to_owned() } else { format!("{unfinished} requests") };
+            let message = format!(
+                "{} still had {requests} in flight on {node} when the wait before its stop timed out. Such requests \
+                 fail unless the server finishes them within its stop_grace_period",
+                next.name()
+            );
+            self.emit_task_with_cause(Action::Warn, &next, || message, None);
         }
         if let Some(grace) = report.status.killed_after
             && self.state.controllers_support(CONVERGENCE)
