@@ -236,8 +236,7 @@ fn words(autoscale: &Autoscale, total: u64, at_most_for: Option<Duration>) -> St
         Measure::Cpu => (format!("{total} % CPU in total"), " %"),
         Measure::Memory => (format!("{total} % memory in total"), " %"),
         Measure::Pressure => (format!("{total} % CPU pressure in total"), " %"),
-        Measure::Requests | Measure::Concurrency => (format!("{total} {}", autoscale.load_name()), ""),
-        Measure::Metric => (format!("{total} of {}", autoscale.load_name()), ""),
+        Measure::Requests | Measure::Concurrency | Measure::Metric => (autoscale.load_text(total.0), ""),
     };
     match at_most_for {
         None => format!("{load}, target {target}{percent} per replica"),

@@ -83,6 +83,17 @@ impl Autoscale {
         }
     }
 
+    /// A load with its unit: `1 request in flight`, `20 of redis/queue`.
+    pub fn load_text(&self, thousandths: u64) -> String {
+        let (value, name) = (Thousandths(thousandths), self.load_name());
+        match self.measure {
+            Measure::Requests if thousandths == MILLI => "1 request per second".to_owned(),
+            Measure::Concurrency if thousandths == MILLI => "1 request in flight".to_owned(),
+            Measure::Metric => format!("{value} of {name}"),
+            _ => format!("{value} {name}"),
+        }
+    }
+
     /// Returns the conflicts with the rest of the service's spec, each with the key that it concerns. `on_networks`:
     /// the service is attached to networks, and sets no `network_mode`.
     pub fn problems(&self, name: &str, spec: &ServiceSpec, on_networks: bool) -> Vec<(&'static str, RuleError)> {
@@ -177,8 +188,19 @@ impl fmt::Display for Thousandths {
 /// `2 to 10 replicas, 50 requests per second per replica`
 impl fmt::Display for Autoscale {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let target = Thousandths(self.target);
-        let of = if self.measure == Measure::Metric { " of" } else { "" };
-        write!(f, "{} to {} replicas, {target}{of} {} per replica", self.min, self.max, self.load_name())
+        write!(f, "{} to {} replicas, {} per replica", self.min, self.max, self.load_text(self.target))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_request_is_singular() {
+        let measure = Measure::Concurrency;
+        let autoscale = Autoscale { min: 1, max: 3, measure, target: MILLI, down_after: DOWN_AFTER, metric: None };
+        assert_eq!(autoscale.to_string(), "1 to 3 replicas, 1 request in flight per replica");
+        assert_eq!(autoscale.load_text(1_500), "1.5 requests in flight");
     }
 }

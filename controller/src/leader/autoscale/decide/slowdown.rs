@@ -77,7 +77,7 @@ impl fmt::Display for Slowdown {
             [self.before.rate, self.now.rate, self.now.in_flight].map(|value| Thousandths(value / 100 * 100));
         write!(
             f,
-            "responses have become slower: requests per second fell from {before} to {now}, but {in_flight} are still in \
+            "responses have become slower: requests per second fell from {before} to {now}, with {in_flight} still in \
              flight. To add replicas in this case, scale on `concurrency`"
         )
     }
