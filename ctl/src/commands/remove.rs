@@ -14,6 +14,7 @@ use super::{Failures, converge, plain, volume, write_out};
 use crate::{
     cli::Rm,
     error::{Error, Outcome},
+    render::notice,
 };
 
 enum ToRemove {
@@ -95,6 +96,7 @@ pub(super) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, E
         };
         version = version.max(Version(answer.into_inner().version));
     }
+    warn_of_removed_metrics(&services, &gone);
     if args.waiting.detach {
         converge::print_detached(version);
         return Ok(Outcome::Done);
@@ -109,6 +111,16 @@ pub(super) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, E
         }
     }
     Ok(ending)
+}
+
+fn warn_of_removed_metrics(services: &[ServiceView], removed: &BTreeSet<ServiceId>) {
+    for view in services.iter().filter(|view| !view.removing && !removed.contains(&view.id)) {
+        if let Some(metric) = view.spec.scaling_metric()
+            && removed.contains(&ServiceId::new(view.id.stack.clone(), metric.service.clone()))
+        {
+            notice::warn(&metric.removal_warning(&view.id));
+        }
+    }
 }
 
 async fn remove_volumes(

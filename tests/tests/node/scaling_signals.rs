@@ -69,6 +69,13 @@ fn workers_follow_a_queue_from_zero_and_back() {
     apply(&cluster, &QUEUE.replace("cat /tmp/queue", "echo 9").replace("deploy: {replicas: 2}", own_metric));
     until_why_has(&cluster, "store", &["all 2 replicas report about the same store/queue"]);
     assert_eq!(cluster.ok(&["ps", "-q", "store"]), tasks, "a changed metric restarts nothing");
+
+    let without_metric = cluster.spec("name: shop\nservices: {store: {image: roster-hello, init: true}}");
+    for command in [["plan", without_metric.to_str().unwrap()], ["rm", "shop/store"]] {
+        let output = cluster.rctl(&command);
+        let text = format!("{}{}", output.stdout, output.stderr);
+        assert!(text.contains("shop/worker scales on the metric store/queue"), "{output:?}");
+    }
     cluster.down();
 }
 

@@ -184,6 +184,7 @@ impl Comparison<'_> {
             warnings.extend(self.completed_dependents(id));
         }
         warnings.extend(memory::warning(self.after, &slots));
+        warnings.extend(before.into_iter().flat_map(|old| self.removed_metrics(old, asked.map(Arc::as_ref))));
         let has_new_limits = before.zip(asked).is_some_and(|(old, new)| old.spec.log_limits != new.spec.log_limits);
         if has_new_limits && slots.iter().any(|slot| slot.action == SlotAction::Keep) {
             warnings.push(format!("running replicas keep their log settings until `rctl restart {id}`"));
@@ -277,6 +278,22 @@ impl Comparison<'_> {
                     "it gets a new volume, but {} has completed and does not run again: `rctl restart {}` runs it",
                     other.id.name, other.id
                 ));
+            }
+        }
+        warnings
+    }
+
+    /// Warns of the services that scale on a metric which the change removes.
+    fn removed_metrics(&self, old: &Service, new: Option<&Service>) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for name in old.spec.metrics.keys().filter(|name| new.is_none_or(|new| !new.spec.metrics.contains_key(*name))) {
+            for other in self.asked.stack_services(&old.id).filter(|other| !other.removing) {
+                if let Some(metric) = other.spec.scaling_metric()
+                    && metric.service == old.id.name
+                    && metric.name == *name
+                {
+                    warnings.push(metric.removal_warning(&other.id));
+                }
             }
         }
         warnings

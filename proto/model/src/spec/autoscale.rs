@@ -146,6 +146,11 @@ impl Autoscale {
 }
 
 impl ServiceSpec {
+    /// The custom metric that it is autoscaled on.
+    pub fn scaling_metric(&self) -> Option<&MetricRef> {
+        self.autoscale.as_ref()?.metric.as_ref()
+    }
+
     /// Whether it has custom metrics, or scales on one or on requests in flight.
     pub fn uses_metrics(&self) -> bool {
         let measure = self.autoscale.as_ref().map(|autoscale| autoscale.measure);

@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use super::rules::RuleError;
-use crate::id::ServiceName;
+use crate::id::{ServiceId, ServiceName};
 
 /// The limit for one service. Each metric starts a process in every replica.
 pub const MAX_METRICS: usize = 16;
@@ -52,6 +52,16 @@ impl MetricProbe {
 pub struct MetricRef {
     pub service: ServiceName,
     pub name: String,
+}
+
+impl MetricRef {
+    /// The warning for a change that removes this metric while `scaled` still scales on it.
+    pub fn removal_warning(&self, scaled: &ServiceId) -> String {
+        format!(
+            "{scaled} scales on the metric {self}, and keeps its replica count without it: deploy the metric again, \
+             or change `x-autoscale`"
+        )
+    }
 }
 
 impl FromStr for MetricRef {
