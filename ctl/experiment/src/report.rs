@@ -72,6 +72,7 @@ fn results(page: &mut Page, experiment: &Experiment, runs: &[RunStats], notes: &
     capacity::write(page, experiment, Grid::scaling_curve(experiment, runs).as_ref().unwrap_or(&grid), true);
     batch::write(page, experiment, runs);
     latency::write(page, experiment, &grid);
+    page.section(2, &tables::metric_peaks(&grid));
     stages::write(page, experiment, &grid);
     page.section(2, &tables::metric_limits(experiment, runs));
     if has_same_limit {

@@ -6,7 +6,14 @@ use super::{
     capacity::ratio_cells,
     page::{Table, number, words},
 };
-use crate::{Experiment, Kind, grid::Grid, limits, number::rate, run_stats::RunStats, statistics::median};
+use crate::{
+    Experiment, Kind,
+    grid::Grid,
+    limits,
+    number::{rate, significant},
+    run_stats::RunStats,
+    statistics::median,
+};
 
 /// Whether each cell met the `min` and `max` of the metrics.
 pub(super) fn metric_limits(experiment: &Experiment, runs: &[RunStats]) -> Table {
@@ -81,4 +88,45 @@ pub(super) fn replica_seconds(grid: &Grid) -> Table {
     }
     let columns = vec![words("Configuration"), words("Service"), number("Replica-seconds")];
     Table { caption: "Cost per run".to_owned(), columns, rows }
+}
+
+/// The peak of each service metric and, as for a queue, its drain time. Both are medians of the runs without faults.
+pub(super) fn metric_peaks(grid: &Grid) -> Table {
+    let text = |values: &[f64]| median(values).map_or_else(|| "–".to_owned(), |median| significant(median.value));
+    let mut rows = Vec::new();
+    for (series, place) in grid.places() {
+        let mut metrics: BTreeMap<String, Vec<Peak>> = BTreeMap::new();
+        for run in place.runs.iter().filter(|run| run.doubts.is_empty() && run.faults.is_empty()) {
+            // Nothing is sampled between two steps.
+            let [step] = run.steps.as_slice() else { continue };
+            for metric in &step.service_metrics {
+                if let Some(peak) = Peak::find(&metric.values) {
+                    metrics.entry(format!("{} of {}", metric.name, metric.service)).or_default().push(peak);
+                }
+            }
+        }
+        for (name, peaks) in metrics {
+            let values = Vec::from_iter(peaks.iter().map(|peak| peak.value));
+            // The median of only those runs that reached 0 would be too low.
+            let seconds: Option<Vec<f64>> = peaks.iter().map(|peak| peak.seconds_to_zero).collect();
+            rows.push(vec![grid.name(series, place), name, text(&values), text(&seconds.unwrap_or_default())]);
+        }
+    }
+    let columns = vec![words("Configuration"), words("Metric"), number("Peak"), number("Seconds from the peak to 0")];
+    Table { caption: "Peaks of metrics".to_owned(), columns, rows }
+}
+
+struct Peak {
+    value: f64,
+    seconds_to_zero: Option<f64>,
+}
+
+impl Peak {
+    /// The last of the highest values, which are a second apart.
+    fn find(values: &[Option<f64>]) -> Option<Self> {
+        let value = values.iter().flatten().copied().reduce(f64::max)?;
+        let second = values.iter().rposition(|other| *other == Some(value))?;
+        let seconds = values[second..].iter().position(|other| *other == Some(0.0));
+        Some(Self { value, seconds_to_zero: seconds.map(|seconds| seconds as f64) })
+    }
 }

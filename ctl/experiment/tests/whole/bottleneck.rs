@@ -167,3 +167,15 @@ fn metrics_and_scaling_are_plotted_in_every_kind_of_run() {
         assert!(!page.contains("no value for queue") && !page.contains("NaN"));
     }
 }
+
+#[test]
+fn a_queue_has_its_peak_and_its_drain_time_in_a_table() {
+    for (last, drain_time) in [(0.0, "3"), (1.0, "–")] {
+        let mut run = run(&[]);
+        let values = vec![Some(0.0), Some(16.0), Some(16.0), None, Some(5.0), Some(last)];
+        let (service, name) = ("redis".to_owned(), "queue".to_owned());
+        run.steps[0].service_metrics.push(ServiceMetric { service, name, values, error: None });
+        let page = page(&experiment(&[]), &[run]).replace(" class=\"number\"", "");
+        assert!(page.contains(&format!("<td>queue of redis</td><td>16</td><td>{drain_time}</td>")), "{page}");
+    }
+}
