@@ -11,7 +11,7 @@ use crate::{cluster::repository, drive::Rctl, lab::cluster::TestCluster};
 /// (`redis:7`), `etcd` (as in `deploy/examples/etcd.yaml`) and `postgres` (`postgres:15`).
 ///
 /// `traefik` has the program from `PATH`. `debian` (`debian:12-slim`) already has the packages that the recipes install.
-/// `django` (`django:3`) has Python and Django.
+/// `django` (`django:3`) has Python and Django, and `celery` (`celery:5`) has Celery with its Redis client.
 ///
 /// `postgres:15` has a shell and PostgreSQL's client programs. It initializes `/var/lib/postgresql/data` if that is
 /// empty, which requires `POSTGRES_PASSWORD_FILE`. `POSTGRES_USER` and `POSTGRES_DB` are optional. It then runs

@@ -4,6 +4,7 @@ mod architectures;
 mod autoscale;
 mod backup_example;
 mod bad_night;
+mod celery;
 mod check;
 mod clustered_examples;
 mod convergence;
