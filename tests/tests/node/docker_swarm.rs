@@ -132,15 +132,17 @@ fn a_rollback_restores_the_spec_before_the_last_change() {
     let refused = api.shell("docker service rollback -d s");
     assert!(refused.code == 1 && refused.stderr.contains("does not have a previous spec"), "{refused:?}");
 
-    for (command, expected) in [
-        ("update -d --env-add V=3 s", "[V=3] 2, [V=1] 2, completed"),
-        ("scale -d s=1", "[V=3] 1, [V=3] 2, completed"),
-        ("rollback -d s", "[V=3] 2, [V=3] 1, rollback_completed"),
-        ("update -d --env-add V=4 s", "[V=4] 2, [V=3] 2, completed"),
-        ("rollback -d s", "[V=3] 2, [V=4] 2, rollback_completed"),
+    for (command, replicas, expected) in [
+        ("update -d --env-add V=3 s", 2, "[V=3] 2, [V=1] 2, completed"),
+        ("scale -d s=1", 1, "[V=3] 1, [V=3] 2, completed"),
+        ("rollback -d s", 2, "[V=3] 2, [V=3] 1, rollback_completed"),
+        ("update -d --env-add V=4 s", 2, "[V=4] 2, [V=3] 2, completed"),
+        ("rollback -d s", 2, "[V=3] 2, [V=4] 2, rollback_completed"),
     ] {
         api.ok(&format!("docker service {command}"));
         until_printed(&api, &inspect, &format!("{expected}\n"));
+        // A new replica would get another number while s.2 is still stopping.
+        cluster.until_running(replicas);
     }
     until_printed(&api, "docker exec s.2 sh -c 'echo $V'", "3\n");
     cluster.down();
