@@ -96,7 +96,9 @@ services:
     deploy: {update_config: {monitor: 1s}}
 ";
     apply(&cluster, file);
-    let uploads = "for n in 1 2 3 4 5 6; do while sleep 0.3; do seq 1000; done | nc shop-web-1 8080 & done; wait";
+    // The server's accept queue is short, so a connection may be reset and need another attempt.
+    let uploads = "upload() { while sleep 0.3 && seq 1000; do :; done | nc shop-web-1 8080; }
+                   for n in 1 2 3 4 5 6; do while :; do upload; done & done; wait";
     cluster.ok(&[
         "run",
         "-d",
@@ -119,7 +121,7 @@ services:
 fn an_experiment_records_and_plots_a_metric() {
     let cluster = Cluster::start();
     let experiment = Experiment::new(&cluster, "results");
-    let load = "until timeout 2 wget -O- http://worker:8080/; do sleep 1; done; sleep 4";
+    let load = "until timeout 2 wget -O- http://worker:8080/; do sleep 1; done; sleep 8";
     cluster.spec(&format!(
         "{}  job: {{image: roster-hello, init: true, command: [sh, -c, '{load}']}}",
         QUEUE.replace("cat /tmp/queue", "echo 9")
