@@ -63,7 +63,7 @@ pub struct SpecFile {
 pub(super) const FETCH: &str = "\
 Fetches new and changed files, such as migrations, lock files and notebooks, from the directories that Roster stores \
 for the project's writable mounts. No container needs to run. Files that Git ignores are skipped unless you name their \
-path. Nothing is deleted. If a file has also changed in the checkout, nothing is fetched.
+path. If a file has also changed in the checkout, nothing is fetched.
 
 Examples:
   rctl fetch

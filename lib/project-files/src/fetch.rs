@@ -1,11 +1,11 @@
 //! Merges what containers wrote into a checkout.
 //!
-//! Guarantees: nothing is deleted, and nothing is written outside the source, through a symlink or into `.git`. Each file
-//! is replaced atomically. The stored directory does not change.
+//! Guarantees: only the obsolete logs of a fetched database are deleted. Nothing is written outside the source, through a
+//! symlink or into `.git`. Each file is replaced atomically. The stored directory does not change.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    ffi::{OsStr, OsString},
+    collections::BTreeSet,
+    ffi::OsStr,
     fs::{File, Permissions},
     io::{self, Read, Seek},
     os::unix::{ffi::OsStrExt, fs::PermissionsExt},
@@ -18,77 +18,15 @@ use nix::{
     unistd::{UnlinkatFlags, symlinkat, unlinkat},
 };
 use roster_archive::fd;
-use serde::{Deserialize, Serialize};
 
 use crate::{
     error::Error,
-    listing::{Entry, Listing, Record, Records, key},
-    merge::{Action, Actions, Merge, database_siblings},
+    history::{Fetched, FetchedFile, Repository},
+    listing::{Entry, Listing, Record, Records},
+    merge::{Action, Actions, Merge, database_siblings, is_database_log},
     remote::Remote,
     tree::Tree,
 };
-
-/// The versions that one checkout has fetched since its last apply. They are the base of its next merge in either
-/// direction. Without them, there are only more conflicts.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Fetched(BTreeMap<String, FetchedFile>);
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct FetchedFile {
-    path: OsString,
-    pub(crate) entry: Entry,
-    /// The fingerprint in the stored directory's record at that time.
-    recorded: Option<String>,
-    /// The user chose the checkout's version instead.
-    pub(crate) is_rejected: bool,
-}
-
-impl Fetched {
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub(crate) fn files(&self) -> impl Iterator<Item = &FetchedFile> {
-        self.0.values()
-    }
-
-    fn get(&self, path: &Path) -> Option<&FetchedFile> {
-        self.0.get(&key(path))
-    }
-
-    fn insert(&mut self, path: &Path, entry: Entry, recorded: &Listing, is_rejected: bool) {
-        let recorded = recorded.get(path).map(|entry| entry.fingerprint.clone());
-        let file = FetchedFile { path: path.into(), entry, recorded, is_rejected };
-        self.0.insert(key(path), file);
-    }
-
-    /// The files below a nested mount, with paths relative to it.
-    pub fn inside(&self, mount: &Path) -> Self {
-        let files = self.files().filter_map(|file| {
-            let path = file.path().strip_prefix(mount).ok()?;
-            Some((key(path), FetchedFile { path: path.into(), ..file.clone() }))
-        });
-        Self(files.collect())
-    }
-
-    /// Forgets the files below `mount` that the stored directory has now recorded. Returns whether there were any.
-    pub fn remove(&mut self, mount: &Path, files: &Listing) -> bool {
-        let before = self.0.len();
-        self.0.retain(|_, file| !file.path().strip_prefix(mount).is_ok_and(|path| files.contains_key(path)));
-        self.0.len() < before
-    }
-}
-
-impl FetchedFile {
-    pub(crate) fn path(&self) -> &Path {
-        self.path.as_ref()
-    }
-
-    /// False once an apply has merged another version.
-    pub(crate) fn is_based_on(&self, recorded: Option<&Entry>) -> bool {
-        self.recorded.as_ref() == recorded.map(|entry| &entry.fingerprint)
-    }
-}
 
 /// What becomes of a file that both sides have changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +64,7 @@ pub fn is_in_repository(path: &Path) -> bool {
 
 #[derive(Debug)]
 pub struct Fetch {
-    /// Each is [`Action::Add`], [`Action::Replace`] or [`Action::Conflict`].
+    /// Each is [`Action::Add`], [`Action::Replace`], [`Action::Delete`] or [`Action::Conflict`].
     pub actions: Actions,
     /// The container's versions that the next apply may overwrite.
     pub rejected: Listing,
@@ -142,6 +80,7 @@ impl Fetch {
         checkout: &Tree,
         remote: &Remote<'_>,
         fetched: &Fetched,
+        repository: &dyn Repository,
         on_conflict: OnConflict,
     ) -> Result<Self, Error> {
         let (directories, mut wanted): (Listing, Listing) =
@@ -149,16 +88,34 @@ impl Fetch {
         let local = checkout.entries(&Merge::new(&Records::new(), &wanted).paths_to_read())?;
         let mut paths = BTreeSet::from_iter(wanted.keys().cloned());
         paths.extend(wanted.keys().flat_map(|path| database_siblings(path)).filter(|path| local.contains_key(path)));
-        let recorded = remote.recorded(&paths).await?;
+        let records = remote.recorded(&paths).await?;
+        let recorded = Listing::from_iter(records.iter().map(|(path, record)| (path.clone(), record.entry.clone())));
         // Only the files that both sides have must be read for the comparison.
         paths.retain(|path| local.contains_key(path));
         wanted.retain(|path, _| !paths.contains(path));
         let mut base = Records::new();
-        for (path, theirs) in remote.inspect(&paths).await? {
+        let on_node = remote.inspect(&paths).await?;
+        // A log that the node once had, and has deleted since, would corrupt the newer database.
+        for path in paths.iter().filter(|path| is_database_log(path) && !on_node.contains_key(*path)) {
+            let common = common_version(&local[path], recorded.get(path), fetched.get(path));
+            let common = common.filter(|entry| !entry.is_directory());
+            base.extend(common.map(|entry| (path.clone(), Record::new(entry.clone()))));
+        }
+        for (path, theirs) in on_node {
             let Some(ours) = local.get(&path).filter(|_| paths.contains(&path) && !theirs.is_directory()) else {
                 continue;
             };
-            let common = common_version(ours, recorded.get(&path), fetched.get(&path));
+            let mut common = common_version(ours, recorded.get(&path), fetched.get(&path));
+            let is_written =
+                records.get(&path).is_none_or(|record| record.is_kept || !record.entry.has_same_content(&theirs));
+            // What an apply refuses to replace must be a conflict here too, so that the user can decide it.
+            if is_written
+                && common.is_some_and(|common| common.has_same_content(&theirs))
+                && !ours.has_same_content(&theirs)
+                && fetched.replacement(&path, &theirs, ours, repository)?.is_none()
+            {
+                common = None;
+            }
             let is_changed = common.is_none_or(|common| !common.has_same_content(&theirs));
             let is_overwritten = on_conflict == OnConflict::Overwrite && is_changed && !ours.is_directory();
             let common = if is_overwritten || ours.has_same_content(&theirs) { Some(ours) } else { common };
@@ -167,8 +124,11 @@ impl Fetch {
             wanted.insert(path, theirs);
         }
         let (mut actions, mut rejected) = (Actions::new(), Listing::new());
-        for (path, action) in Merge::new(&base, &wanted).actions(&local) {
+        let merged = Merge::new(&base, &wanted).actions(&local);
+        let is_fetched = |path: &PathBuf| matches!(merged.get(path), Some(Action::Add | Action::Replace));
+        for (path, action) in merged.clone() {
             match action {
+                Action::Delete if database_siblings(&path).iter().any(is_fetched) => _ = actions.insert(path, action),
                 Action::Conflict if on_conflict == OnConflict::KeepLocal && local.contains_key(&path) => {
                     rejected.insert(path.clone(), wanted[&path].clone());
                 }
@@ -186,11 +146,15 @@ impl Fetch {
     /// Writes all files but the conflicts. After an error, `fetched` has those that were written.
     pub async fn carry_out(&self, checkout: &Tree, remote: &Remote<'_>, fetched: &mut Fetched) -> Result<(), Error> {
         for (path, entry) in &self.rejected {
-            fetched.insert(path, entry.clone(), &self.recorded, true);
+            fetched.insert(path, entry.clone(), self.recorded.get(path), None).is_rejected = true;
         }
-        for (path, _) in self.actions.iter().filter(|(_, action)| **action != Action::Conflict) {
+        for (path, _) in self.actions.iter().filter(|(_, action)| **action == Action::Delete) {
+            self.delete(path, checkout).map_err(|source| Error::Fetch { path: path.clone(), source })?;
+            fetched.remove(path);
+        }
+        for (path, _) in self.actions.iter().filter(|(_, action)| matches!(action, Action::Add | Action::Replace)) {
             match self.write(path, checkout, remote).await {
-                Ok(Some(entry)) => fetched.insert(path, entry, &self.recorded, false),
+                Ok(Some(entry)) => _ = fetched.insert(path, entry, self.recorded.get(path), self.local.get(path)),
                 Ok(None) => {}
                 Err(Error::Io(source)) => return Err(Error::Fetch { path: path.clone(), source }),
                 Err(error) => return Err(error),
@@ -199,16 +163,27 @@ impl Fetch {
         Ok(())
     }
 
+    fn require_unchanged(&self, path: &Path, checkout: &Tree) -> io::Result<()> {
+        if checkout.entry(path)?.as_ref() != self.local.get(path) {
+            return Err(io::Error::other("it has changed in the checkout meanwhile"));
+        }
+        Ok(())
+    }
+
+    fn delete(&self, path: &Path, checkout: &Tree) -> io::Result<()> {
+        self.require_unchanged(path, checkout)?;
+        let (directory, name) = checkout.parent(path)?;
+        Ok(unlinkat(&directory, &name, UnlinkatFlags::NoRemoveDir)?)
+    }
+
     /// `None` if a container has deleted the file meanwhile.
     async fn write(&self, path: &Path, checkout: &Tree, remote: &Remote<'_>) -> Result<Option<Entry>, Error> {
         self.create_directories(path, checkout)?;
         let (directory, name) = checkout.parent(path)?;
         let mut incoming = Incoming::create(&directory)?;
         let Some(theirs) = remote.read(path, &mut incoming.file).await? else { return Ok(None) };
+        self.require_unchanged(path, checkout)?;
         let ours = self.local.get(path);
-        if checkout.entry(path)?.as_ref() != ours {
-            return Err(io::Error::other("it has changed in the checkout meanwhile").into());
-        }
         let mode = ours.filter(|entry| !entry.is_symlink()).map_or(theirs.mode & 0o777 | 0o400, |entry| entry.mode);
         incoming.finish(&name, theirs.is_symlink(), mode)?;
         Ok(checkout.entry(path)?)

@@ -5,10 +5,12 @@
 //! - In rctl, [`layer`] packs a checkout, [`preview`] predicts the node's merge, and [`fetch`] merges in the other
 //!   direction. Both reach the node through [`remote`].
 //!
-//! Guarantees: a merge overwrites or deletes only content that its source has had. No symlink in its target is followed.
+//! Guarantees: a merge overwrites or deletes only content that its source has had. What a container wrote is replaced
+//! only if a checkout's [`history`] allows that, so never by a rollback. No symlink in a target is followed.
 
 mod error;
 pub mod fetch;
+pub mod history;
 pub mod identity;
 pub mod layer;
 pub mod listing;

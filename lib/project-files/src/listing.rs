@@ -34,6 +34,8 @@ pub struct Record {
     pub entry: Entry,
     /// No merge deletes the file: a container wrote this content, or Git now ignores it.
     pub is_kept: bool,
+    /// The fingerprint of the only version that may replace a kept file.
+    pub successor: Option<String>,
     /// Only a mount inside this one has provided the file, for example because Git ignores it.
     pub is_of_nested_mount: bool,
 }
@@ -43,7 +45,7 @@ impl Entry {
         Self { fingerprint: DIRECTORY.to_owned(), mode }
     }
 
-    pub(crate) fn file(mut content: impl Read, mode: u32) -> io::Result<Self> {
+    pub fn file(mut content: impl Read, mode: u32) -> io::Result<Self> {
         let mut hash = Sha256::new();
         io::copy(&mut content, &mut hash)?;
         Ok(Self { fingerprint: hex::encode(hash.finalize()), mode })
@@ -80,7 +82,12 @@ impl Entry {
 
 impl Record {
     pub fn new(entry: Entry) -> Self {
-        Self { entry, is_kept: false, is_of_nested_mount: false }
+        Self { entry, is_kept: false, successor: None, is_of_nested_mount: false }
+    }
+
+    /// Whether a merge may replace the recorded version with `wanted`.
+    pub(crate) fn allows(&self, wanted: &Entry) -> bool {
+        !self.is_kept || self.entry.is_directory() || self.successor.as_ref() == Some(&wanted.fingerprint)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The records of a stored directory. They are in the volume, so that moves and exports include them.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     ffi::OsString,
     fs, io,
     os::unix::ffi::OsStringExt,
@@ -22,6 +22,9 @@ pub(crate) struct Manifest {
     files: HashMap<String, MergedFile>,
     /// The image that each service last merged, by service and subpath.
     pub(crate) images: BTreeMap<String, String>,
+    /// By subpath, the directories below it in which Git tracked nothing at the last apply. Each path is a [`key`].
+    #[serde(default)]
+    untracked: BTreeMap<String, Vec<String>>,
     /// Set while files are being written.
     #[serde(default)]
     pub(crate) is_merging: bool,
@@ -35,6 +38,8 @@ pub(crate) struct MergedFile {
     mode: Option<u32>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_kept: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) successor: Option<String>,
     /// The number of components in the subpath of the outermost mount that has provided the file.
     pub(crate) depth: Option<usize>,
     /// While the file has this size and modification time, a scan does not read it.
@@ -85,11 +90,20 @@ impl Manifest {
         let is_executable = !entry.is_directory() && !entry.is_symlink() && entry.mode & 0o100 != 0;
         let (fingerprint, mode) = (entry.fingerprint.clone(), Some(entry.mode));
         let depth = self.get(path).and_then(|file| file.depth);
-        self.files.insert(key(path), MergedFile { fingerprint, is_executable, mode, is_kept, depth, stamp: None });
+        let file = MergedFile { fingerprint, is_executable, mode, is_kept, successor: None, depth, stamp: None };
+        self.files.insert(key(path), file);
     }
 
     pub(crate) fn remove(&mut self, path: &Path) {
         self.files.remove(&key(path));
+    }
+
+    pub(crate) fn untracked(&self, subpath: &Path) -> io::Result<BTreeSet<PathBuf>> {
+        self.untracked.get(&key(subpath)).into_iter().flatten().map(|key| decode_key(key)).collect()
+    }
+
+    pub(crate) fn set_untracked(&mut self, subpath: &Path, directories: &BTreeSet<PathBuf>) {
+        self.untracked.insert(key(subpath), directories.iter().map(|path| key(path)).collect());
     }
 
     /// The subpaths that services have mounted.
@@ -102,14 +116,19 @@ impl Manifest {
         let (own_depth, mut records) = (subpath.iter().count(), Vec::new());
         let nested = Vec::from_iter(self.mounts().filter(|mount| mount.iter().count() > own_depth));
         for (key, file) in &self.files {
-            let path = PathBuf::from(OsString::from_vec(hex::decode(key).map_err(io::Error::other)?));
+            let path = decode_key(key)?;
             let Ok(inner) = path.strip_prefix(subpath) else { continue };
             let is_of_nested_mount = match file.depth {
                 Some(depth) => depth > own_depth,
                 None => nested.iter().any(|mount| path.starts_with(mount)),
             };
-            records.push((inner.to_owned(), Record { entry: file.entry(), is_kept: file.is_kept, is_of_nested_mount }));
+            let (entry, successor) = (file.entry(), file.successor.clone());
+            records.push((inner.to_owned(), Record { entry, is_kept: file.is_kept, successor, is_of_nested_mount }));
         }
         Ok(records.into_iter().collect())
     }
+}
+
+fn decode_key(key: &str) -> io::Result<PathBuf> {
+    Ok(OsString::from_vec(hex::decode(key).map_err(io::Error::other)?).into())
 }

@@ -35,13 +35,16 @@ pub enum Action {
 #[derive(Debug)]
 pub struct Merge<'a> {
     base: &'a Records,
+    wanted: &'a Listing,
+    /// The directories with changes in which Git tracks nothing.
+    untracked: Vec<&'a Path>,
     changed: Vec<(&'a Path, &'a Entry)>,
     removed: Vec<&'a Path>,
 }
 
 impl<'a> Merge<'a> {
     pub fn new(base: &'a Records, wanted: &'a Listing) -> Self {
-        let mut this = Self { base, changed: Vec::new(), removed: Vec::new() };
+        let mut this = Self { base, wanted, untracked: Vec::new(), changed: Vec::new(), removed: Vec::new() };
         // An empty source may be that of a checkout without the data that the directory began with.
         let may_delete = has_content(wanted);
         let mut remove = |(path, record): (&'a PathBuf, &Record)| {
@@ -62,12 +65,22 @@ impl<'a> Merge<'a> {
         this
     }
 
+    /// Treats each of the directories, in which Git tracks nothing, as one database.
+    pub(crate) fn with_untracked(self, directories: &'a BTreeSet<PathBuf>) -> Self {
+        let affected = BTreeSet::from_iter(self.paths().flat_map(Path::ancestors));
+        let untracked = directories.iter().map(PathBuf::as_path).filter(|path| affected.contains(path)).collect();
+        Self { untracked, ..self }
+    }
+
     /// The paths whose entries [`Self::actions`] needs.
     pub fn paths_to_read(&self) -> BTreeSet<PathBuf> {
         let mut paths = BTreeSet::new();
         for path in self.paths() {
             paths.extend(path.ancestors().map(Path::to_owned));
             paths.extend(database_siblings(path));
+        }
+        for directory in &self.untracked {
+            paths.extend(subtree(self.base, directory).map(|(path, _)| path.clone()));
         }
         paths
     }
@@ -96,7 +109,37 @@ impl<'a> Merge<'a> {
             let action = self.update(path, wanted, current, &actions);
             actions.insert(path.to_owned(), action);
         }
+        for directory in &self.untracked {
+            self.protect_database(directory, current, &mut actions);
+        }
         actions
+    }
+
+    /// Once a container has changed a sent file in the directory, every change of content in it is a conflict.
+    fn protect_database(&self, directory: &Path, current: &Listing, actions: &mut Actions) {
+        let has_kept_file = |action: Action| {
+            subtree(self.base, directory).any(|(path, record)| {
+                record.is_kept && current.contains_key(path) && actions.get(path) == Some(&action)
+            })
+        };
+        let is_written = self.has_written_file(directory, current) || has_kept_file(Action::Conflict);
+        let has_leftover = has_kept_file(Action::Forget);
+        for (_, action) in actions.iter_mut().filter(|(path, _)| path.starts_with(directory)) {
+            match *action {
+                Action::Add | Action::Replace | Action::Delete if is_written => *action = Action::Conflict,
+                Action::Delete if has_leftover => *action = Action::Forget,
+                _ => {}
+            }
+        }
+    }
+
+    /// Whether a recorded file in the directory now has a content that the source does not know.
+    pub(crate) fn has_written_file(&self, directory: &Path, current: &Listing) -> bool {
+        subtree(self.base, directory).any(|(path, record)| {
+            let Some(found) = current.get(path) else { return false };
+            !record.entry.has_same_content(found)
+                && !self.wanted.get(path).is_some_and(|wanted| wanted.has_same_content(found))
+        })
     }
 
     fn update(&self, path: &Path, wanted: &Entry, current: &Listing, actions: &Actions) -> Action {
@@ -115,7 +158,7 @@ impl<'a> Merge<'a> {
             Action::Conflict
         } else if found.is_none() {
             Action::Add
-        } else if self.is_replaceable(path, current, actions) {
+        } else if self.is_replaceable(path, current, actions) && self.base[path].allows(wanted) {
             Action::Replace
         } else {
             Action::Conflict
@@ -137,6 +180,11 @@ impl<'a> Merge<'a> {
             (found, _) => found.is_some(),
         })
     }
+}
+
+/// Whether the path is named like a database's log or shared memory.
+pub(crate) fn is_database_log(path: &Path) -> bool {
+    DATABASE_SUFFIXES.iter().any(|suffix| path.as_os_str().as_bytes().ends_with(suffix.as_bytes()))
 }
 
 /// The other files of the database, if the path should belong to one.

@@ -7,8 +7,8 @@ use std::{
 
 use crate::{
     error::Error,
-    fetch::Fetched,
-    listing::{Listing, Record, Records, subtree},
+    history::{AppliedVersions, Fetched, Replacement, Repository},
+    listing::{Entry, Listing, Record, Records, subtree},
     merge::{Action, Actions, Merge},
     remote::Remote,
 };
@@ -19,41 +19,60 @@ pub struct Checkout<'a> {
     pub listing: &'a Listing,
     /// What exists, but is not in the listing because Git ignores it.
     pub ignored: &'a BTreeSet<PathBuf>,
-    /// The outermost directories in which Git tracks nothing. Each may be a database.
-    pub untracked: &'a BTreeSet<PathBuf>,
+    /// The outermost directories in which Git tracks nothing. Each may be a database. `None` outside a work tree.
+    pub untracked: Option<&'a BTreeSet<PathBuf>>,
     pub fetched: &'a Fetched,
+    pub repository: &'a dyn Repository,
 }
 
 #[derive(Debug, Default)]
 pub struct Preview {
     /// Only those that change a file, and the conflicts.
     pub actions: Actions,
-    /// Files that the checkout no longer has, but that stay because a container wrote them.
+    /// Files that the checkout no longer has, but that stay because a container wrote them or may need them.
     pub leftovers: BTreeSet<PathBuf>,
-    /// Files whose version from a container is replaced. An earlier apply has sent that version too.
+    /// Files whose version from a container is replaced only because a commit has it.
     pub overwritten: BTreeSet<PathBuf>,
-    /// The prediction holds once [`Remote::keep`] was called with these.
-    pub to_keep: Listing,
+    /// For [`Fetched::mark_applied`].
+    pub applied: AppliedVersions,
     /// The image that each service last merged.
     pub merged_images: BTreeMap<String, String>,
+    to_keep: Listing,
+    /// The checkout's versions that may replace kept files.
+    successors: Listing,
+    /// `None` if the node has no records.
+    untracked: Option<BTreeSet<PathBuf>>,
 }
 
 impl Preview {
     pub async fn new(checkout: &Checkout<'_>, remote: &Remote<'_>) -> Result<Self, Error> {
         let (mut base, merged_images) = remote.records().await?;
         let mut to_keep = fetched_versions(checkout, &base, remote).await?;
+        let applied = to_keep.iter().map(|(path, entry)| (path.clone(), (entry.clone(), None))).collect();
         to_keep.extend(newly_ignored(checkout, &base));
         for (path, entry) in &to_keep {
             base.insert(path.clone(), Record { is_kept: true, ..Record::new(entry.clone()) });
         }
-        let merge = Merge::new(&base, checkout.listing);
+        let mut this = Self { to_keep, applied, merged_images, ..Self::default() };
+        this.choose_successors(checkout, &mut base)?;
+        let untracked = checkout.untracked.cloned().unwrap_or_default();
+        let merge = Merge::new(&base, checkout.listing).with_untracked(&untracked);
         let mut current = remote.scan(&merge.directories_to_list()).await?;
         current.extend(remote.inspect(&merge.paths_to_read()).await?);
-        let mut this = Self { to_keep, merged_images, ..Self::default() };
-        for (path, action) in merge.actions(&current) {
+        // Git tracks nothing in a directory that the checkout lacks, so that may be a database from another checkout.
+        let mut databases = merge.directories_to_list();
+        databases.retain(|path| {
+            checkout.untracked.is_some() && checkout.lacks(path) && merge.has_written_file(path, &current)
+        });
+        for (path, mut action) in merge.actions(&current) {
             let found = current.get(&path);
-            if action == Action::Replace && base[&path].is_kept && !this.to_keep.contains_key(&path) {
-                this.overwritten.insert(path.clone());
+            if action == Action::Delete && path.ancestors().any(|ancestor| databases.contains(ancestor)) {
+                this.to_keep.insert(path.clone(), base[&path].entry.clone());
+                action = Action::Forget;
+            }
+            if let Some(entry) = found.filter(|entry| action == Action::Adopt && !entry.is_directory()) {
+                let superseded = base.get(&path).map(|record| record.entry.clone());
+                this.applied.insert(path.clone(), (entry.clone(), superseded));
             }
             match action {
                 Action::Forget if found.is_some_and(|entry| !entry.is_directory()) && !checkout.is_ignored(&path) => {
@@ -70,34 +89,38 @@ impl Preview {
                 _ => _ = this.actions.insert(path, action),
             }
         }
-        for directory in checkout.untracked {
-            this.protect_database(directory, &base, checkout.listing, remote).await?;
-        }
+        this.overwritten.retain(|path| this.actions.get(path) == Some(&Action::Replace));
+        this.untracked = (!base.is_empty()).then_some(untracked);
         Ok(this)
     }
 
-    /// Once a container has changed a sent file in the directory, every change of content in it is a conflict.
-    async fn protect_database(
-        &mut self,
-        directory: &Path,
-        base: &Records,
-        wanted: &Listing,
-        remote: &Remote<'_>,
-    ) -> Result<(), Error> {
-        let changes = subtree(&self.actions, directory).filter(|(_, action)| **action != Action::SetMode);
-        let changed = Vec::from_iter(changes.map(|(path, _)| path.clone()));
-        if changed.is_empty() {
-            return Ok(());
-        }
-        let sent = subtree(base, directory).map(|(path, _)| path.clone()).collect();
-        let is_written = remote.inspect(&sent).await?.iter().any(|(path, found)| {
-            let mut known = base.get(path).map(|record| &record.entry).into_iter().chain(wanted.get(path));
-            !known.any(|entry| entry.has_same_content(found))
-        });
-        if is_written {
-            self.actions.extend(changed.into_iter().map(|path| (path, Action::Conflict)));
+    /// Decides which kept files the checkout may replace.
+    fn choose_successors(&mut self, checkout: &Checkout<'_>, base: &mut Records) -> Result<(), Error> {
+        for (path, record) in base.iter_mut().filter(|(_, record)| record.is_kept && !record.entry.is_directory()) {
+            let Some(local) = checkout.listing.get(path) else { continue };
+            if !local.has_same_content(&record.entry) {
+                let replacement = checkout.fetched.replacement(path, &record.entry, local, checkout.repository)?;
+                let Some(replacement) = replacement else { continue };
+                record.successor = Some(local.fingerprint.clone());
+                self.successors.insert(path.clone(), local.clone());
+                if replacement == Replacement::Recoverable {
+                    self.overwritten.insert(path.clone());
+                    continue;
+                }
+            }
+            self.applied.insert(path.clone(), (record.entry.clone(), None));
         }
         Ok(())
+    }
+
+    /// Tells the node what only the checkout knows. The prediction holds from then on.
+    pub async fn prepare(&self, remote: &Remote<'_>) -> Result<(), Error> {
+        remote.keep(&self.to_keep).await?;
+        remote.allow(&self.successors).await?;
+        match &self.untracked {
+            Some(directories) => remote.set_untracked(directories).await,
+            None => Ok(()),
+        }
     }
 
     pub fn conflicts(&self) -> impl Iterator<Item = &PathBuf> {
@@ -110,6 +133,12 @@ impl Preview {
 }
 
 impl Checkout<'_> {
+    /// Whether nothing is at the path, and no file replaces a directory above it.
+    fn lacks(&self, path: &Path) -> bool {
+        !self.listing.contains_key(path)
+            && path.ancestors().filter_map(|ancestor| self.listing.get(ancestor)).all(Entry::is_directory)
+    }
+
     fn is_ignored(&self, path: &Path) -> bool {
         path.ancestors().any(|ancestor| self.ignored.contains(ancestor))
     }
@@ -129,7 +158,7 @@ fn newly_ignored(checkout: &Checkout<'_>, base: &Records) -> Listing {
 async fn fetched_versions(checkout: &Checkout<'_>, base: &Records, remote: &Remote<'_>) -> Result<Listing, Error> {
     let mut files = Listing::new();
     // Without records, the directory is not the one that they came from.
-    for file in checkout.fetched.files().filter(|_| !base.is_empty()) {
+    for file in checkout.fetched.unapplied().filter(|_| !base.is_empty()) {
         let (path, recorded) = (file.path(), base.get(file.path()).map(|record| &record.entry));
         // After `git restore`, the checkout has the recorded version again, and the container's exists only on the node.
         let is_discarded = !file.is_rejected

@@ -46,16 +46,16 @@ impl Remote<'_> {
         Ok(all)
     }
 
-    async fn in_batches(&self, operation: Operation, files: Vec<ProjectFile>) -> Result<Listing, Error> {
+    async fn in_batches(&self, operation: Operation, files: Vec<ProjectFile>) -> Result<Vec<ProjectFile>, Error> {
         let mut found = Vec::new();
         for batch in files.chunks(FILES_PER_MESSAGE) {
             found.extend(self.collect(operation, batch.to_vec()).await?.files);
         }
-        Ok(decode_all(found)?)
+        Ok(found)
     }
 
     async fn for_paths(&self, operation: Operation, paths: &BTreeSet<PathBuf>) -> Result<Listing, Error> {
-        self.in_batches(operation, paths.iter().map(|path| encode_path(path)).collect()).await
+        Ok(decode_all(self.in_batches(operation, encode_paths(paths)).await?)?)
     }
 
     /// All files of an image.
@@ -76,8 +76,8 @@ impl Remote<'_> {
     }
 
     /// The paths as they were last merged.
-    pub(crate) async fn recorded(&self, paths: &BTreeSet<PathBuf>) -> Result<Listing, Error> {
-        self.for_paths(Operation::Recorded, paths).await
+    pub(crate) async fn recorded(&self, paths: &BTreeSet<PathBuf>) -> Result<Records, Error> {
+        decode_records(self.in_batches(Operation::Recorded, encode_paths(paths)).await?)
     }
 
     /// The paths as they are now.
@@ -95,10 +95,18 @@ impl Remote<'_> {
     }
 
     /// Makes these versions the base of the next merge, which then does not delete them.
-    pub async fn keep(&self, files: &Listing) -> Result<(), Error> {
-        self.in_batches(Operation::Keep, files.iter().map(|(path, entry)| encode(path, entry)).collect())
-            .await
-            .map(drop)
+    pub(crate) async fn keep(&self, files: &Listing) -> Result<(), Error> {
+        self.in_batches(Operation::Keep, encode_listing(files)).await.map(drop)
+    }
+
+    /// Lets a merge replace kept files with these versions.
+    pub(crate) async fn allow(&self, successors: &Listing) -> Result<(), Error> {
+        self.in_batches(Operation::Allow, encode_listing(successors)).await.map(drop)
+    }
+
+    /// Names all directories in which Git tracks nothing.
+    pub(crate) async fn set_untracked(&self, directories: &BTreeSet<PathBuf>) -> Result<(), Error> {
+        self.collect(Operation::SetUntracked, encode_paths(directories)).await.map(drop)
     }
 
     /// Writes a file's content or a symlink's target. `None` if it no longer exists.
@@ -112,12 +120,20 @@ impl Remote<'_> {
     }
 }
 
+fn encode_paths(paths: &BTreeSet<PathBuf>) -> Vec<ProjectFile> {
+    paths.iter().map(|path| encode_path(path)).collect()
+}
+
+fn encode_listing(listing: &Listing) -> Vec<ProjectFile> {
+    listing.iter().map(|(path, entry)| encode(path, entry)).collect()
+}
+
 fn decode_records(files: Vec<ProjectFile>) -> Result<Records, Error> {
     let mut records = Vec::new();
     for file in files {
         let ProjectFile { is_kept, is_of_nested_mount, .. } = file;
         let (path, entry) = decode(file)?;
-        records.push((path, Record { entry, is_kept, is_of_nested_mount }));
+        records.push((path, Record { is_kept, is_of_nested_mount, ..Record::new(entry) }));
     }
     Ok(records.into_iter().collect())
 }

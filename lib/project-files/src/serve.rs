@@ -29,16 +29,12 @@ pub fn stored_directory(volume: &Path, request: ProjectFilesRequest, send: Sende
     match request.operation() {
         Operation::List => {
             let directory = open()?;
-            let mut files = Vec::new();
-            for (path, Record { entry, is_kept, is_of_nested_mount }) in directory.records()? {
-                files.push(ProjectFile { is_kept, is_of_nested_mount, ..encode(&path, &entry) });
-            }
-            send_files(files, send)?;
+            send_files(directory.records()?.iter().map(|(path, record)| encode_record(path, record)), send)?;
             send(ProjectFilesResponse { merged_images: directory.merged_images().collect(), ..Default::default() })
         }
         Operation::Recorded => {
             let directory = open()?;
-            send_files(paths.iter().filter_map(|path| Some(encode(path, &directory.recorded(path)?))), send)?;
+            send_files(paths.iter().filter_map(|path| Some(encode_record(path, &directory.recorded(path)?))), send)?;
             send(ProjectFilesResponse { merged_images: directory.merged_images().collect(), ..Default::default() })
         }
         Operation::Inspect => send_listing(&Tree::open(volume, &subpath)?.entries(&paths)?, send),
@@ -46,6 +42,8 @@ pub fn stored_directory(volume: &Path, request: ProjectFilesRequest, send: Sende
         Operation::Verify => send(ProjectFilesResponse { is_as_sent: open()?.is_as_sent()?, ..Default::default() }),
         Operation::Read => read(&Tree::open(volume, &subpath)?, paths.first().ok_or_else(unsupported)?, send),
         Operation::Keep => open()?.keep(&decode_all(request.files)?),
+        Operation::Allow => open()?.allow(decode_all(request.files)?),
+        Operation::SetUntracked => open()?.set_untracked(&paths),
         Operation::Unspecified => Err(unsupported()),
     }
 }
@@ -56,6 +54,14 @@ pub fn plain_directory(tree: &Tree, request: &ProjectFilesRequest, send: Sender<
         Operation::List => send_listing(&tree.list()?, send),
         Operation::Inspect => send_listing(&tree.entries(&paths(request)?)?, send),
         _ => Err(unsupported()),
+    }
+}
+
+fn encode_record(path: &Path, record: &Record) -> ProjectFile {
+    ProjectFile {
+        is_kept: record.is_kept,
+        is_of_nested_mount: record.is_of_nested_mount,
+        ..encode(path, &record.entry)
     }
 }
 

@@ -11,6 +11,7 @@
 mod scan;
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File, Permissions},
     io,
     os::unix::fs::{MetadataExt, PermissionsExt, fchown, lchown, symlink},
@@ -28,7 +29,7 @@ use roster_archive::fd;
 use roster_model::spec::sent_files::{ONE_OFF_PREFIX, STORED_ENTRY, VolumeFiles};
 
 use crate::{
-    listing::{Entry, Listing, Records, has_content, join},
+    listing::{Entry, Listing, Record, Records, has_content, join},
     manifest::{self, Manifest},
     merge::{Action, Actions, Merge},
     tree::Tree,
@@ -68,8 +69,9 @@ impl StoredDirectory {
         Ok(self.tree.find(Path::new(""))?.is_some())
     }
 
-    pub(crate) fn recorded(&self, path: &Path) -> Option<Entry> {
-        Some(self.manifest.get(&join(&self.subpath, path))?.entry())
+    pub(crate) fn recorded(&self, path: &Path) -> Option<Record> {
+        let file = self.manifest.get(&join(&self.subpath, path))?;
+        Some(Record { is_kept: file.is_kept, ..Record::new(file.entry()) })
     }
 
     /// Each service with the image that it last merged.
@@ -80,11 +82,30 @@ impl StoredDirectory {
         })
     }
 
-    /// Records that a checkout has these versions, and that no merge may delete them.
+    /// Records that a checkout has these versions, and that no merge may delete or replace them.
     pub(crate) fn keep(mut self, files: &Listing) -> io::Result<()> {
         for (path, entry) in files {
             self.manifest.insert(&join(&self.subpath, path), entry, true);
         }
+        self.manifest.write(&self.volume)
+    }
+
+    /// Lets a merge replace kept files with these versions. If their apply fails, the files stay protected from others.
+    pub(crate) fn allow(mut self, successors: Listing) -> io::Result<()> {
+        for (path, entry) in successors {
+            if let Some(file) = self.manifest.get_mut(&join(&self.subpath, &path)) {
+                file.successor = Some(entry.fingerprint);
+            }
+        }
+        self.manifest.write(&self.volume)
+    }
+
+    /// Records the directories in which Git tracks nothing, because a rollback has no checkout.
+    pub(crate) fn set_untracked(mut self, directories: &BTreeSet<PathBuf>) -> io::Result<()> {
+        if self.manifest.untracked(&self.subpath)? == *directories {
+            return Ok(());
+        }
+        self.manifest.set_untracked(&self.subpath, directories);
         self.manifest.write(&self.volume)
     }
 
@@ -100,7 +121,8 @@ impl StoredDirectory {
     }
 
     fn actions(&self, base: &Records, wanted: &Listing) -> io::Result<Actions> {
-        let merge = Merge::new(base, wanted);
+        let untracked = self.manifest.untracked(&self.subpath)?;
+        let merge = Merge::new(base, wanted).with_untracked(&untracked);
         let mut current = self.scan(&merge.directories_to_list())?;
         if self.exists()? {
             current.extend(self.tree.entries(&merge.paths_to_read())?);

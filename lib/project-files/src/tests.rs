@@ -18,9 +18,10 @@ use tempfile::TempDir;
 
 use crate::{
     Error,
-    fetch::{Fetch, Fetched, OnConflict, written_files},
+    fetch::{Fetch, OnConflict, written_files},
+    history::{Fetched, Repository},
     layer::{Files, Layer},
-    listing::{Listing, join},
+    listing::{Entry, Listing, join},
     preview::{Checkout, Preview},
     remote::{Channel, Remote, Responses},
     serve,
@@ -87,6 +88,12 @@ impl Volume {
         Remote { channel: self, location: ProjectFilesRequest { subpath, ..Default::default() } }
     }
 
+    /// Merges the files without a checkout's preparation. Returns the conflicts.
+    fn roll_back(&self, files: &str) -> String {
+        let (layer, _) = Laptop::with(files).plan(self, "");
+        words(&self.start("web", "", files, &layer))
+    }
+
     /// What an agent does before it starts a container. Returns the conflicts.
     fn start(&self, service: &str, mount: &str, image: &str, layer: &Layer) -> Vec<PathBuf> {
         let unpacked = directory();
@@ -97,10 +104,21 @@ impl Volume {
     }
 }
 
+/// The contents that were committed long ago, for any path.
+#[derive(Debug, Default)]
+struct Commits(Vec<&'static str>);
+
+impl Repository for Commits {
+    fn committed_versions(&self, _: &Path) -> std::io::Result<Vec<(Entry, u64)>> {
+        Ok(self.0.iter().map(|text| (Entry::file(text.as_bytes(), 0).unwrap(), 0)).collect())
+    }
+}
+
 struct Laptop {
     directory: TempDir,
     ignored: BTreeSet<PathBuf>,
-    untracked: BTreeSet<PathBuf>,
+    untracked: Option<BTreeSet<PathBuf>>,
+    commits: Commits,
     fetched: Fetched,
 }
 
@@ -108,7 +126,7 @@ impl Laptop {
     fn with(files: &str) -> Self {
         let (directory, (ignored, untracked, fetched)) = (directory(), Default::default());
         create(directory.path(), files);
-        Self { directory, ignored, untracked, fetched }
+        Self { directory, ignored, untracked, fetched, commits: Commits::default() }
     }
 
     fn path(&self) -> &Path {
@@ -118,15 +136,16 @@ impl Laptop {
     fn plan(&self, volume: &Volume, mount: &str) -> (Layer, Preview) {
         let ignored = self.ignored.iter().filter_map(|path| Some(path.strip_prefix(mount).ok()?.to_owned())).collect();
         let layer = Files::find(&self.path().join(mount), &ignored).unwrap().pack(None, &BTreeSet::new()).unwrap();
-        let (untracked, fetched) = (&self.untracked, &self.fetched.inside(mount.as_ref()));
-        let checkout = Checkout { listing: &layer.listing, ignored: &ignored, untracked, fetched };
+        let (untracked, fetched) = (self.untracked.as_ref(), &self.fetched.inside(mount.as_ref()));
+        let checkout =
+            Checkout { listing: &layer.listing, ignored: &ignored, untracked, fetched, repository: &self.commits };
         let preview = complete(Preview::new(&checkout, &volume.remote(mount)));
         (layer, preview)
     }
 
     fn prepare(&mut self, volume: &Volume, mount: &str, preview: &Preview) {
-        complete(volume.remote(mount).keep(&preview.to_keep));
-        self.fetched.remove(mount.as_ref(), &preview.to_keep);
+        complete(preview.prepare(&volume.remote(mount)));
+        self.fetched.mark_applied(mount.as_ref(), &preview.applied);
     }
 
     /// Returns the conflicts. With any, nothing is applied.
@@ -143,7 +162,7 @@ impl Laptop {
     fn fetch(&mut self, volume: &Volume, on_conflict: OnConflict) -> String {
         let (remote, checkout) = (volume.remote(""), Tree::at(self.path()).unwrap());
         let written = complete(written_files(&remote, [PathBuf::new()].into(), |_: &Listing| Ok(self.ignored.clone())));
-        let plan = complete(Fetch::plan(written, &checkout, &remote, &self.fetched, on_conflict));
+        let plan = complete(Fetch::plan(written, &checkout, &remote, &self.fetched, &self.commits, on_conflict));
         if plan.conflicts().next().is_none() {
             complete(plan.carry_out(&checkout, &remote, &mut self.fetched));
         }

@@ -3,6 +3,7 @@
 mod mistakes;
 mod ownership;
 mod snapshots;
+mod stored_directories;
 
 use std::{fs, process::Command};
 
@@ -20,11 +21,13 @@ const IDLE: &str = "command: sleep inf, init: true, deploy: {update_config: {mon
 struct Project<'a> {
     cluster: &'a Cluster,
     directory: TempDir,
+    cache: TempDir,
 }
 
 impl<'a> Project<'a> {
     fn new(cluster: &'a Cluster, compose: &str) -> Self {
-        let project = Self { cluster, directory: tempfile::tempdir().expect("a directory") };
+        let [directory, cache] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        let project = Self { cluster, directory, cache };
         project.write("compose.yaml", compose);
         project
     }
@@ -35,7 +38,7 @@ impl<'a> Project<'a> {
 
     fn command(&self, line: &str) -> Command {
         let mut command = self.cluster.rctl_command(&Vec::from_iter(line.split(' ')));
-        command.current_dir(self.directory.path()).env("NO_COLOR", "1");
+        command.current_dir(self.directory.path()).env("NO_COLOR", "1").env("XDG_CACHE_HOME", self.cache.path());
         command
     }
 

@@ -1,14 +1,14 @@
 //! What rctl remembers of a checkout, in the user's cache directory. Losing it only costs time, or causes a conflict.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     env, fs, io,
     os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
     time::SystemTime,
 };
 
-use roster_project_files::fetch::Fetched;
+use roster_project_files::history::Fetched;
 use roster_util::atomic::{self, Durability};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -65,23 +65,23 @@ impl Comparison {
 }
 
 /// The versions that the checkout has fetched, with paths relative to the directory's root.
+/// They are kept by [`NodeFiles::identity`], because they hold neither for another cluster nor for replaced data.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct FetchHistory {
-    /// See [`NodeFiles::identity`].
-    pub(super) origin: String,
-    pub(super) files: Fetched,
-}
+pub(super) struct FetchHistory(BTreeMap<String, Fetched>);
 
 impl FetchHistory {
-    /// Empty if the files came from another cluster, or from data that has been replaced since.
-    pub(super) async fn read(mount: &StoredMount, nodes: &NodeFiles) -> Result<Self, Error> {
-        let this: Self = Self::file(mount).read();
-        let is_valid = !this.files.is_empty() && this.origin == nodes.identity(mount).await?;
-        Ok(if is_valid { this } else { Self::default() })
+    pub(super) async fn read(mount: &StoredMount, nodes: &NodeFiles) -> Result<Fetched, Error> {
+        let mut this: Self = Self::file(mount).read();
+        if this.0.is_empty() {
+            return Ok(Fetched::default());
+        }
+        Ok(this.0.remove(&nodes.identity(mount).await?).unwrap_or_default())
     }
 
-    pub(super) fn write(&self, mount: &StoredMount) -> io::Result<()> {
-        Self::file(mount).write(self)
+    pub(super) fn write(mount: &StoredMount, identity: String, fetched: Fetched) -> io::Result<()> {
+        let mut this: Self = Self::file(mount).read();
+        this.0.insert(identity, fetched);
+        Self::file(mount).write(&this)
     }
 
     fn file(mount: &StoredMount) -> CacheFile {

@@ -72,8 +72,9 @@ impl Selection {
     pub(super) async fn plan(&self, nodes: &NodeFiles, node: &str, on_conflict: OnConflict) -> Result<Fetch, Error> {
         let remote = nodes.stored(&self.root, node);
         let written = written_files(&remote, self.paths.clone(), |found| self.skipped(found)).await?;
-        let fetched = FetchHistory::read(&self.root, nodes).await?.files;
-        Ok(Fetch::plan(written, &self.checkout()?, &remote, &fetched, on_conflict).await?)
+        let fetched = FetchHistory::read(&self.root, nodes).await?;
+        let repository = git::Commits(self.root.source());
+        Ok(Fetch::plan(written, &self.checkout()?, &remote, &fetched, &repository, on_conflict).await?)
     }
 
     /// With a mount of the whole project, a mistyped service looks like a path.
@@ -177,7 +178,12 @@ pub(in crate::commands) async fn run(args: cli::Fetch, options: &ConnectOptions)
 fn print(selection: &Selection, plan: &Fetch) -> Result<(), Error> {
     let line = |verb: &str, path: &Path| write_out(&format!("{verb} {}\n", clean(&selection.root.shown(path))));
     for (path, action) in &plan.actions {
-        line(if *action == Action::Add { "add" } else { "change" }, path)?;
+        let verb = match action {
+            Action::Add => "add",
+            Action::Delete => "delete",
+            _ => "change",
+        };
+        line(verb, path)?;
     }
     plan.rejected.keys().try_for_each(|path| line("keep", path))
 }
@@ -232,10 +238,10 @@ fn absolute(path: &str) -> io::Result<PathBuf> {
 }
 
 async fn carry_out(selection: &Selection, plan: &Fetch, nodes: &NodeFiles, node: &str) -> Result<(), Error> {
-    let mut history = FetchHistory::read(&selection.root, nodes).await?;
-    history.origin = nodes.identity(&selection.root).await?;
-    let result = plan.carry_out(&selection.checkout()?, &nodes.stored(&selection.root, node), &mut history.files).await;
-    if let Err(error) = history.write(&selection.root) {
+    let mut fetched = FetchHistory::read(&selection.root, nodes).await?;
+    let identity = nodes.identity(&selection.root).await?;
+    let result = plan.carry_out(&selection.checkout()?, &nodes.stored(&selection.root, node), &mut fetched).await;
+    if let Err(error) = FetchHistory::write(&selection.root, identity, fetched) {
         notice::warn(&format!(
             "cannot remember the fetched versions, so the next apply may report conflicts: {error}. Set XDG_CACHE_HOME \
              to a writable directory"
@@ -257,7 +263,7 @@ fn conflict(files: BTreeSet<String>, on_conflict: OnConflict) -> Error {
         }
     };
     Error::Refused(clean(&format!(
-        "{} changed both in this checkout and in a container, so nothing was fetched: {}. {remedy}",
+        "{} of this checkout would be overwritten by what a container wrote, so nothing was fetched: {}. {remedy}",
         counted(files.len(), "file"),
         names(files)
     )))

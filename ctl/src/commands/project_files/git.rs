@@ -1,14 +1,18 @@
-//! Asks Git which files it ignores and tracks. All paths are relative to the source.
+//! Asks Git which files it ignores, tracks and has committed. All paths are relative to the source.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
     ffi::OsStr,
+    io,
     os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
 };
 
 use roster_model::spec::sent_files::is_placeholder;
-use roster_project_files::listing::{Listing, join};
+use roster_project_files::{
+    history::Repository,
+    listing::{Entry, Listing, join},
+};
 
 use crate::{
     error::Error,
@@ -112,6 +116,35 @@ pub(super) fn untracked_directories(source: &Path, listing: &Listing) -> Result<
     Ok(outermost.map(Path::to_owned).collect())
 }
 
+/// The commits of the work trees that have this source's files.
+#[derive(Debug)]
+pub(super) struct Commits<'a>(pub(super) &'a Path);
+
+impl Repository for Commits<'_> {
+    fn committed_versions(&self, path: &Path) -> io::Result<Vec<(Entry, u64)>> {
+        let (file, mut versions) = (join(self.0, path), Vec::new());
+        let Some((directory, name)) = file.parent().zip(file.file_name()) else { return Ok(versions) };
+        let Some(work_tree) = WorkTree::find(directory).filter(|_| file.is_file()) else { return Ok(versions) };
+        let name = name.to_string_lossy();
+        let pattern = format!(":(literal){name}");
+        // Each version is read, hence the limit. HEAD is missing before the first commit.
+        let list =
+            ["rev-list", "--timestamp", "--max-count=20", "--ignore-missing", "--branches", "HEAD", "--", &pattern];
+        let commits = work_tree.query(directory, &list).map_err(io::Error::other)?;
+        for (time, commit) in String::from_utf8_lossy(&commits).lines().filter_map(|line| line.split_once(' ')) {
+            let object = format!("{commit}:./{name}\n");
+            let output = work_tree
+                .query_with_input(directory, &["cat-file", "--batch=%(objecttype)"], Some(object.as_bytes()))
+                .map_err(io::Error::other)?;
+            // The commit may have deleted the file.
+            if let Some(content) = output.strip_prefix(b"blob\n").and_then(|rest| rest.strip_suffix(b"\n")) {
+                versions.push((Entry::file(content, 0)?, time.parse::<u64>().map_err(io::Error::other)?));
+            }
+        }
+        Ok(versions)
+    }
+}
+
 fn split(output: &[u8]) -> impl Iterator<Item = &[u8]> {
     output.split(|byte| *byte == 0).filter(|name| !name.is_empty())
 }
@@ -200,6 +233,26 @@ mod tests {
         assert!(untracked_directories(&source, &listing).unwrap().is_empty());
         git::run(top.path(), &["add", "app/main", "app/db/.gitkeep"]).unwrap();
         assert_eq!(untracked_directories(&source, &listing).unwrap(), [PathBuf::from("db")].into());
+    }
+
+    #[test]
+    fn committed_versions_are_found_on_all_local_branches() {
+        let top = directory_with(&["app/[id]"]);
+        let source = top.path().join("app");
+        let versions = || Commits(&source).committed_versions(Path::new("[id]")).unwrap();
+        let run = |line: &str| {
+            let line = format!("-c user.name=Test -c user.email=test@example.com -c commit.gpgSign=false {line}");
+            git::run(top.path(), &Vec::from_iter(line.split(' '))).unwrap();
+        };
+        assert!(versions().is_empty());
+        run("init");
+        assert!(versions().is_empty());
+        for line in ["add .", "commit -m add", "rm -r --cached app", "commit -m delete", "switch --orphan other"] {
+            run(line);
+        }
+        fs::write(source.join("[id]"), "uncommitted").unwrap();
+        let entries = Vec::from_iter(versions().into_iter().map(|(entry, _)| entry));
+        assert_eq!(entries, [Entry::file(io::empty(), 0).unwrap()]);
     }
 
     #[test]

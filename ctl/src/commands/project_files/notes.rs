@@ -19,6 +19,7 @@ use roster_project_files::{
     fetch::OnConflict,
     layer::Files,
     listing::{content_digest, has_content},
+    merge::Action,
 };
 use roster_util::task::blocking;
 use tokio::time::timeout;
@@ -162,7 +163,8 @@ pub(super) async fn mention_fetch(mounts: &[StoredMount], stack: &StackSpec, nod
     for selection in Selection::group(mounts, stack, &[]) {
         // `rctl fetch` reports why a directory cannot be read.
         if let Ok(Ok(plan)) = timeout(TIMEOUT, selection.plan(nodes, "", OnConflict::Stop)).await {
-            files.extend(plan.actions.keys().map(|path| selection.root.shown(path)));
+            let written = plan.actions.iter().filter(|(_, action)| **action != Action::Delete);
+            files.extend(written.map(|(path, _)| selection.root.shown(path)));
         }
     }
     if !files.is_empty() {

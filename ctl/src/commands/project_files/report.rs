@@ -94,16 +94,16 @@ pub(super) fn warn_of_update(update: &Update, loaded: &Loaded) {
     let overwritten = names(overwritten.map(|path| mount.shown(path)));
     if !overwritten.is_empty() {
         notice::warn(&format!(
-            "{name}: this checkout replaces what a container wrote to {overwritten}. If its version is the older one, \
-             `rctl rollback` restores the container's"
+            "{name}: this checkout replaces what a container wrote to {overwritten}. Its version is in a commit, \
+             which `git log --branches FILE` lists"
         ));
     }
     let leftovers = BTreeSet::from_iter(update.previews.values().flat_map(|preview| &preview.leftovers));
     if !leftovers.is_empty() {
         let in_container = |path: &&PathBuf| quoted_word(&join(target, path).to_string_lossy());
         notice::warn(&format!(
-            "{name}: this checkout lacks {} that a container wrote, which no apply deletes: {}. If another branch has \
-             left them, run `rctl run --rm --entrypoint rm {service} {}`",
+            "{name}: this checkout lacks {} that a container wrote or may need, which no apply deletes: {}. If another \
+             branch has left them, run `rctl run --rm --entrypoint rm {service} {}`",
             counted(leftovers.len(), "file"),
             names(leftovers.iter().map(|path| mount.shown(path))),
             Vec::from_iter(leftovers.iter().take(MAX_LISTED).map(in_container)).join(" ")

@@ -141,7 +141,7 @@ impl Packer<'_> {
         let is_unchanged = packed_stamp == stamp
             && first.source() == first.root
             && update.mounts.iter().all(is_deployed)
-            && FetchHistory::read(first, self.nodes).await.ok()?.files.is_empty()
+            && !FetchHistory::read(first, self.nodes).await.ok()?.has_unapplied()
             && optional(self.nodes.stored(first, node).has_merged_only(&image)).await.unwrap_or(false)
             && self.nodes.has_image(&image, node).await;
         is_unchanged.then_some(image)
@@ -200,12 +200,13 @@ impl Packer<'_> {
     async fn compare(&self, update: &mut Update, layer: &Layer, ignored: &BTreeSet<PathBuf>) -> Result<(), Error> {
         let (mount, listing) = (&update.mounts[0], &layer.listing);
         let (source, has_files) = (mount.source(), listing::has_content(listing));
-        let untracked = match !update.is_new && has_files {
-            true => git::untracked_directories(source, listing).map_err(git::failure(source))?,
-            false => BTreeSet::new(),
+        let untracked = match !update.is_new && has_files && WorkTree::find(source).is_some() {
+            true => Some(git::untracked_directories(source, listing).map_err(git::failure(source))?),
+            false => None,
         };
-        let fetched = FetchHistory::read(mount, self.nodes).await?.files.inside(&mount.inner_path());
-        let checkout = Checkout { listing, ignored, untracked: &untracked, fetched: &fetched };
+        let fetched = &FetchHistory::read(mount, self.nodes).await?.inside(&mount.inner_path());
+        let repository = &git::Commits(source);
+        let checkout = Checkout { listing, ignored, untracked: untracked.as_ref(), fetched, repository };
         for node in self.cluster.volumes.get(&mount.volume).into_iter().flatten() {
             let remote = self.nodes.stored(mount, node);
             let (preview, is_needed) = (Preview::new(&checkout, &remote), update.is_changed && has_files);
@@ -260,17 +261,22 @@ impl Update {
         actions
     }
 
-    /// Tells the nodes which files the coming merge must not delete, and which versions this checkout has fetched.
+    /// Tells the nodes what the coming merge may delete and replace, and remembers the versions that it applies.
     pub(super) async fn prepare_merge(&self, nodes: &NodeFiles) -> Result<(), Error> {
-        for (node, preview) in
-            self.previews.iter().filter(|(_, preview)| self.is_changed && !preview.to_keep.is_empty())
-        {
-            nodes.stored(self.mount(), node).keep(&preview.to_keep).await?;
-            let mut history = FetchHistory::read(self.mount(), nodes).await?;
-            if history.files.remove(&self.mount().inner_path(), &preview.to_keep) {
-                history
-                    .write(self.mount())
-                    .map_err(|error| Error::io("cannot update the list of fetched files", error))?;
+        let mount = self.mount();
+        for (node, preview) in self.previews.iter().filter(|_| self.is_changed) {
+            preview.prepare(&nodes.stored(mount, node)).await?;
+            if preview.applied.is_empty() {
+                continue;
+            }
+            let mut fetched = FetchHistory::read(mount, nodes).await?;
+            // A checkout that has fetched nothing needs no writable cache.
+            let is_required = fetched.has_unapplied();
+            fetched.mark_applied(&mount.inner_path(), &preview.applied);
+            if let Err(error) = FetchHistory::write(mount, nodes.identity(mount).await?, fetched)
+                && is_required
+            {
+                return Err(Error::io("cannot update the list of fetched files", error));
             }
         }
         Ok(())

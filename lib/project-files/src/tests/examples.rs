@@ -44,8 +44,10 @@ fn a_file_that_both_changed_is_a_conflict_until_they_agree_or_it_is_deleted() {
     assert_eq!(volume.merge("a=2 b=2 d=2"), "a b d");
     assert_eq!(volume.content(), "a=data b=data c=data d=data");
     fs::remove_file(volume.files().join("b")).unwrap();
-    assert_eq!(volume.merge("a=data b=2"), "");
-    assert_eq!(volume.merge("a=3 b=2"), "");
+    let mut laptop = Laptop::with("a=data b=2");
+    assert_eq!(laptop.apply(&volume), "");
+    create(laptop.path(), "a=3");
+    assert_eq!(laptop.apply(&volume), "");
     assert_eq!(volume.content(), "a=3 b=2 c=data d=data");
 }
 
@@ -157,13 +159,41 @@ fn the_files_of_two_databases_are_not_mixed() {
     assert_eq!(volume.content(), "a.db=rows b.db=1 b.db-wal=rows c.db=rows c.db-wal=1 utils=1");
 
     let (mut laptop, volume) = deployed("data/global/control=1");
-    laptop.untracked.insert("data".into());
+    laptop.untracked = Some(["data".into()].into());
     create(&volume.files(), "data/log=new");
     create(laptop.path(), "data/input=1");
     assert_eq!(laptop.apply(&volume), "");
     create(&volume.files(), "data/global/control=2");
     create(laptop.path(), "data/table=local code=1");
     assert_eq!(laptop.apply(&volume), "data/table");
+}
+
+#[test]
+fn a_rollback_leaves_a_written_database_directory_whole() {
+    for is_fetched in [false, true] {
+        for earlier in ["code=1 db/index=1 db/old=1", "code=1"] {
+            let (_, volume) = deployed(earlier);
+            let mut laptop = Laptop::with("code=2 db/index=1 db/table=2");
+            laptop.untracked = Some(["db".into()].into());
+            assert_eq!(laptop.apply(&volume), "");
+            create(&volume.files(), "db/index=live");
+            if is_fetched {
+                assert_eq!([laptop.fetch(&volume, OnConflict::Stop), laptop.apply(&volume)], [""; 2]);
+            }
+            volume.roll_back(earlier);
+            assert_eq!(volume.content(), "code=1 db/index=live db/table=2", "{is_fetched} {earlier}");
+        }
+    }
+}
+
+#[test]
+fn a_clone_without_a_written_database_directory_leaves_it_whole() {
+    let (_, volume) = deployed("code=1 db/base/table=1 db/global/control=1 old/code=1");
+    create(&volume.files(), "db/global/control=live old/cache=new");
+    let mut clone = Laptop::with("code=2");
+    clone.untracked = Some(BTreeSet::new());
+    assert_eq!(clone.apply(&volume), "");
+    assert_eq!(volume.content(), "code=2 db/base/table=1 db/global/control=live old/cache=new");
 }
 
 #[test]

@@ -30,12 +30,78 @@ fn fetched_data_does_not_return_to_the_node() {
     assert_eq!(volume.content(), "code=1 db/table=2");
 }
 
+/// A container has changed `db` twice, and each version was fetched and applied.
+fn with_applied_rows() -> (Laptop, Volume) {
+    let (mut laptop, volume) = deployed("code=1 db=1");
+    for version in ["db=2", "db=rows"] {
+        create(&volume.files(), version);
+        assert_eq!([laptop.fetch(&volume, Stop), laptop.apply(&volume)], [""; 2]);
+    }
+    assert!(!laptop.fetched.has_unapplied());
+    (laptop, volume)
+}
+
 #[test]
-fn a_plan_names_the_applied_work_that_an_older_checkout_replaces() {
-    let (mut laptop, volume) = deployed("code=1 lock=1");
-    create(&volume.files(), "lock=2");
-    assert_eq!([laptop.fetch(&volume, Stop), laptop.apply(&volume)], [""; 2]);
-    assert_eq!(words(&Laptop::with("code=2 lock=1").plan(&volume, "").1.overwritten), "lock");
+fn an_edit_replaces_applied_work_but_an_earlier_version_does_not() {
+    let (mut laptop, volume) = with_applied_rows();
+    laptop.commits.0.push("0");
+    for version in ["db=0", "db=1", "db=2"] {
+        create(laptop.path(), version);
+        assert_eq!([laptop.apply(&volume), laptop.fetch(&volume, Stop)], ["db"; 2]);
+    }
+    create(laptop.path(), "db=edited");
+    assert_eq!([laptop.fetch(&volume, Overwrite), laptop.apply(&volume)], [""; 2]);
+    assert_eq!(volume.content(), "code=1 db=edited");
+}
+
+#[test]
+fn another_checkout_must_decide_about_applied_work() {
+    for files in ["code=2 db=1", "code=2 db=local"] {
+        for (choice, expected) in [(Overwrite, "code=2 db=rows"), (KeepLocal, files)] {
+            let ((_, volume), mut other) = (with_applied_rows(), Laptop::with(files));
+            assert_eq!([other.apply(&volume), other.fetch(&volume, Stop)], ["db"; 2]);
+            assert_eq!([other.fetch(&volume, choice), other.apply(&volume)], [""; 2]);
+            assert_eq!([content(other.path()), volume.content()], [expected; 2]);
+        }
+    }
+}
+
+#[test]
+fn another_branch_replaces_committed_work() {
+    let ((_, volume), mut other) = (with_applied_rows(), Laptop::with("code=2 db=1"));
+    other.commits.0.push("rows");
+    assert_eq!(words(&other.plan(&volume, "").1.overwritten), "db");
+    assert_eq!([other.fetch(&volume, Stop), other.apply(&volume)], [""; 2]);
+    assert_eq!(volume.content(), "code=2 db=1");
+}
+
+#[test]
+fn a_rollback_keeps_applied_work_even_after_an_abandoned_apply_of_an_edit() {
+    let (mut laptop, volume) = with_applied_rows();
+    create(laptop.path(), "db=edited");
+    let (_, preview) = laptop.plan(&volume, "");
+    laptop.prepare(&volume, "", &preview);
+    assert_eq!(volume.roll_back("code=0 db=1"), "db");
+    assert_eq!(volume.content(), "code=0 db=rows");
+}
+
+#[test]
+fn a_fetched_log_is_deleted_after_a_checkpoint_unless_it_has_changed() {
+    for is_applied in [false, true] {
+        let (mut laptop, volume) = deployed("code=1");
+        create(&volume.files(), "app.db=1 app.db-wal=rows");
+        assert_eq!(laptop.fetch(&volume, Stop), "");
+        if is_applied {
+            assert_eq!(laptop.apply(&volume), "");
+        }
+        create(&volume.files(), "app.db=rows");
+        fs::remove_file(volume.files().join("app.db-wal")).unwrap();
+        create(laptop.path(), "app.db-wal=local");
+        assert_eq!(laptop.fetch(&volume, Stop), "app.db");
+        create(laptop.path(), "app.db-wal=rows");
+        assert_eq!([laptop.fetch(&volume, Stop), laptop.apply(&volume)], [""; 2]);
+        assert_eq!([content(laptop.path()), volume.content()], ["app.db=rows code=1"; 2]);
+    }
 }
 
 #[test]

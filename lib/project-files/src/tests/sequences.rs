@@ -76,6 +76,8 @@ struct World {
     volume: Volume,
     model: Directory,
     deleted_by_container: BTreeSet<&'static str>,
+    /// The files that no merge has replaced since a container wrote them.
+    originals: BTreeSet<&'static str>,
     /// The contents that users had, or had seen, when they applied.
     applied: BTreeSet<String>,
     revisions: Vec<(Layer, Directory)>,
@@ -94,10 +96,12 @@ impl World {
             Step::ContainerWrites(path) if !self.revisions.is_empty() => {
                 create(&files, &format!("{path}=written{number}"));
                 self.model.extend(read(&files).remove_entry(path));
+                self.originals.insert(path);
             }
             Step::ContainerDeletes(path) if self.model.remove(path).is_some() => {
                 delete(&files, path);
                 self.deleted_by_container.insert(path);
+                self.originals.remove(path);
             }
             Step::Apply(services) => self.apply(number, &services),
             Step::Fetch(on_conflict) => self.fetch(on_conflict),
@@ -153,6 +157,10 @@ impl World {
         let actual = read(&self.volume.files());
         for path in PATHS {
             let (before, wanted, found) = (self.model.get(path), checkout.get(path), actual.get(path));
+            if text(found) != text(before) && self.originals.remove(path) {
+                let is_seen = text(before).is_some_and(|text| self.users[0].1.contains(text));
+                assert!(is_seen && !is_undo && found.is_some(), "{path}: a container's work is lost");
+            }
             let expected = if is_written(before) {
                 // A user who has seen the container's version may replace it. One that a merge wrote may also be deleted.
                 let is_known = text(before).is_some_and(|text| self.applied.contains(text));
@@ -205,8 +213,8 @@ proptest! {
     #[test]
     fn a_stored_directory_has_the_checkout_and_what_containers_wrote(steps in prop::collection::vec(step(), 1..60)) {
         let users = [(); 2].map(|()| (Laptop::with(FIXED), BTreeSet::new()));
-        let (model, deleted_by_container, applied, revisions) = Default::default();
-        let mut world = World { users, volume: Volume(directory()), model, deleted_by_container, applied, revisions };
+        let (model, deleted_by_container, originals, applied, revisions) = Default::default();
+        let mut world = World { users, volume: Volume(directory()), model, deleted_by_container, originals, applied, revisions };
         steps.into_iter().enumerate().for_each(|(number, step)| world.run(number, step));
     }
 }

@@ -68,9 +68,10 @@ impl Volumes {
         request: wire::ProjectFilesRequest,
         send: serve::Sender<'_>,
     ) -> io::Result<()> {
-        // Only this operation writes. The others take no lock, so that a slow client cannot delay a container's start.
+        // Only these operations write. The others take no lock, so that a slow client cannot delay a container's start.
         let lock = self.imports.changing.of(name);
-        let _guard = (request.operation() == Operation::Keep).then(|| lock.lock());
+        let writes = matches!(request.operation(), Operation::Keep | Operation::Allow | Operation::SetUntracked);
+        let _guard = writes.then(|| lock.lock());
         serve::stored_directory(&self.home(name).join("data"), request, send)
     }
 }
