@@ -65,3 +65,74 @@ fn fetched_work_survives_an_undo_and_an_older_checkout_until_it_is_committed() {
     assert_eq!(content(), "2empty");
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn neither_a_placeholder_nor_a_late_seed_disturbs_a_database() {
+    let cluster = Cluster::start();
+    let project = project(&cluster, "image: roster-hello");
+    project.write(".gitignore", "*.db\n");
+    project.ok("apply");
+    project.write("data/.gitkeep", "");
+    fs::set_permissions(project.directory.path().join("data"), Permissions::from_mode(0o775)).unwrap();
+    assert_eq!(project.rctl("plan").code, 0, "the database would restart");
+
+    project.write("data/app.db", "seed");
+    let mut apply = project.on_terminal("apply");
+    apply.until("[y/N]");
+    project.write_in_container("app.db", "rows");
+    apply.type_in(b"y\n");
+    assert_eq!(apply.rctl.code(), Some(1), "{}", apply.shown());
+    assert_eq!(project.ok("exec web cat /data/app.db"), "rows");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_implicit_build_asks_and_the_next_apply_protects_a_database() {
+    let cluster = Cluster::start();
+    let project = project(&cluster, "build: .");
+    project.write("Dockerfile", "FROM roster-hello\n");
+    project.git("add .");
+    project.write("data/index", "1");
+    project.ok("apply");
+    project.write("data/table", "1");
+    for (answer, is_run, files) in [(b"n\n", false, "index\n"), (b"y\n", true, "index\ntable\n")] {
+        let mut run = project.on_terminal("run --rm web true");
+        run.until("Send them? [y/N]");
+        run.type_in(answer);
+        assert_eq!(run.rctl.code() == Some(0), is_run, "{}", run.shown());
+        assert_eq!(project.ok("exec web ls /data"), files);
+    }
+
+    // The checkout equals the deployed image again, but not the directory.
+    fs::remove_file(project.directory.path().join("data/table")).unwrap();
+    project.write_in_container("index", "live");
+    project.ok("apply");
+    assert_eq!(project.ok("exec web ls /data"), "index\ntable\n");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_file_from_one_cluster_reaches_another() {
+    let (staging, production) = (Cluster::start(), Cluster::start());
+    let mut project = project(&production, "image: roster-hello");
+    project.write("data/code", "1");
+    project.ok("apply");
+    project.cluster = &staging;
+    project.ok(CREATE_VOLUME);
+    project.ok("apply");
+    project.write_in_container("migration", "generated");
+    project.ok("fetch");
+
+    project.cluster = &production;
+    project.ok("apply");
+    assert_eq!(project.ok("exec web cat /data/migration"), "generated");
+    project.cluster = &staging;
+    project.write("data/migration", "edited");
+    project.ok("apply");
+    assert_eq!(project.ok("exec web cat /data/migration"), "edited");
+    staging.down();
+    production.down();
+}
