@@ -113,7 +113,9 @@ pub(super) async fn locate(
     let mut attempts = 1;
     loop {
         match volumes.locate(request.clone()).await.map(tonic::Response::into_inner) {
-            Ok(found) if found.responded.is_empty() && attempts < LOCATE_ATTEMPTS => attempts += 1,
+            Ok(found) if (found.responded.is_empty() || !found.silent.is_empty()) && attempts < LOCATE_ATTEMPTS => {
+                attempts += 1
+            }
             Err(status) if matches!(status.code(), Code::PermissionDenied | Code::Unimplemented) => return Ok(None),
             found => return Ok(Some(found?)),
         }
