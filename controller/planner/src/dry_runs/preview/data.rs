@@ -90,8 +90,8 @@ pub(super) fn left_by_removed_stacks(before: &ClusterState, service: &Service, p
                 && before.services.keys().all(|id| id.stack != *stack)
             {
                 warnings.push(format!(
-                    "volume {} starts empty, and the removed stack {stack} has left data in {}; to use that, write \
-                     `name: {stack}` in the file",
+                    "volume {} is new, and the removed stack {stack} has left data in {}; if that was this project \
+                     under another name, write `name: {stack}` in the file to use its data",
                     pin.volume, volume.name
                 ));
             }
