@@ -18,7 +18,9 @@ mod update;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs::{self, Permissions},
     io,
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
@@ -153,6 +155,24 @@ impl ProjectFiles {
             Treatment::Refuse => return Err(never_sent(&title, source, target)),
         }
         Ok(())
+    }
+
+    /// Creates the missing sources of new stored directories, as Compose does, because a project's scripts write there.
+    /// This must precede packing and building, or the next apply would find a change.
+    pub(super) fn create_missing_sources(&self, loaded: &Loaded) {
+        for mount in self.stored.iter().filter(|mount| !self.cluster.volumes.contains_key(&mount.volume)) {
+            let (source, is_applied) =
+                (mount.source(), loaded.stack.services.contains_key(&mount.project.mount.service));
+            if !is_applied || source != mount.root || source.symlink_metadata().is_ok() {
+                continue;
+            }
+            // The container gets this mode, so it must not depend on the umask.
+            let created =
+                fs::create_dir_all(source).and_then(|()| fs::set_permissions(source, Permissions::from_mode(0o755)));
+            if let Err(error) = created {
+                notice::warn(&format!("cannot create {}, so it exists only on its node: {error}", source.display()));
+            }
+        }
     }
 
     /// Packs the sources of the stored directories, for the services that `loaded` still has. Fails at a conflict.

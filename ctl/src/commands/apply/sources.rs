@@ -90,6 +90,9 @@ impl Sources {
             self.drop_unselected();
         }
         let loaded = &mut self.loaded;
+        if purpose == Purpose::Apply {
+            project.create_missing_sources(loaded);
+        }
         let mut sent = SentFiles::for_update(loaded, client).await?;
         sent.pack(loaded)?;
         let consent = match purpose {

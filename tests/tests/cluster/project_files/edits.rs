@@ -75,6 +75,7 @@ fn empty_missing_and_ignored_sources_are_stored_and_no_database_is_mixed() {
     git_init(&checkout);
     site.commit();
     assert_mentions(&site.apply(), "/dist starts without them");
+    assert!(checkout.join("missing").is_dir());
     site.shell("web", "printf l > /data/log");
     site.ok(&["exec", "-u0", "web", "sh", "-c", "printf r | tee /missing/rows /src/app.db"]);
 
