@@ -26,6 +26,8 @@ use super::{
     table::clean,
 };
 
+const LOAD_UNKNOWN: &str = "Load unknown";
+
 /// Maximum number of replicas named in a group with the same state.
 const NAMED: usize = 5;
 /// Maximum number of changed fields named in a revision's line.
@@ -60,10 +62,15 @@ pub fn why(known: &Known, now: Timestamp) -> String {
         if let Some(autoscale) = &view.spec.autoscale {
             let _ = writeln!(out, "  x-autoscale: {autoscale}");
         }
-        for (key, text) in scaling(view, now) {
+        let metrics = known.metrics.iter().filter(|metrics| metrics.service == view.id.to_string());
+        let metrics = Vec::from_iter(metrics.flat_map(measured));
+        // A custom metric's own error is more specific than the stored reason.
+        let has_error = view.spec.scaling_metric().is_some()
+            && metrics.iter().any(|series| series.kind() == Kind::Load && series.value.is_none());
+        for (key, text) in scaling(view, now).into_iter().filter(|(key, _)| !has_error || *key != LOAD_UNKNOWN) {
             let _ = writeln!(out, "  {key}: {}", clean(&text));
         }
-        for series in known.metrics.iter().filter(|metrics| metrics.service == view.id.to_string()).flat_map(measured) {
+        for series in metrics {
             let _ = writeln!(out, "  {}", clean(&metric(series)));
         }
     }
@@ -131,7 +138,7 @@ fn replaced(out: &mut String, earlier: &Task, now: Timestamp) {
 /// Explains the number of replicas of an autoscaled service.
 pub(super) fn scaling(view: &ServiceView, now: Timestamp) -> Vec<(&'static str, String)> {
     let scaled = view.scaled.as_ref().map(|it| format!("to {} {} ago: {}", it.replicas, ago(now, it.at), it.why));
-    let found = [("Scaled", scaled), ("Load unknown", view.unmeasured.clone())];
+    let found = [("Scaled", scaled), (LOAD_UNKNOWN, view.unmeasured.clone())];
     found.into_iter().filter_map(|(key, text)| Some((key, text?))).collect()
 }
 

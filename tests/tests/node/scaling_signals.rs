@@ -57,7 +57,15 @@ fn workers_follow_a_queue_from_zero_and_back() {
 
     // The problem is stored later than `down_after` would have removed workers.
     set("store.1", "NaN");
-    until_why_has(&cluster, "worker", &["3/3 up", "Load unknown", r#"store.1: the command printed "NaN""#]);
+    wait::until("the stored problem", || {
+        let text = cluster.ok(&["inspect", "worker"]);
+        if text.contains("Load unknown") { Ok(()) } else { Err(text) }
+    });
+    until_why_has(&cluster, "worker", &["3/3 up", r#"store.1: the command printed "NaN""#]);
+    wait::until("the reason to be shown only once", || {
+        let why = cluster.ok(&["why", "worker"]);
+        if why.contains("Load unknown") { Err(why) } else { Ok(()) }
+    });
     set("store.1", "1e300");
     until_why_has(&cluster, "worker", &["3/3 up", "1e300 is out of range"]);
     set("store.2", "0");
