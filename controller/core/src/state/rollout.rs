@@ -11,7 +11,7 @@ use roster_model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::Service;
+use super::{ClusterState, Service};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -125,5 +125,23 @@ impl Service {
             None if self.is_held_as_failed() => Some(RolloutHold::Failed),
             None => self.rollout.canary.then_some(RolloutHold::Canary { replicas: self.spec.canary }),
         }
+    }
+}
+
+impl ClusterState {
+    /// Whether some tasks still run a different task spec. The same spec under another version is only a restart.
+    pub(super) fn is_under_way(&self, service: &Service) -> bool {
+        let other = |spec: &Arc<_>| **spec != service.spec.task;
+        let mut running = self.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
+        running.any(|task| self.task_spec(task).is_some_and(other))
+    }
+
+    /// Whether the service's update needs one-shots to complete, and has no replica up yet. Each attempt then waits for
+    /// them, because a later apply may bring the migration without which the first attempt failed.
+    pub fn update_awaits_completions(&self, service: &Service) -> bool {
+        service.awaited_completions().next().is_some()
+            && !service.rollout.goes_back()
+            && self.is_under_way(service)
+            && !self.tasks_of(&service.id).any(|task| task.spec_version == service.spec_version && self.is_up(task))
     }
 }

@@ -40,7 +40,7 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Start {
-    /// The first task of a spec.
+    /// The first task of a spec, or another attempt of an update that needs a one-shot.
     First,
     /// A further task of a spec that has run, which Roster or a user chooses to start.
     Again,
@@ -51,6 +51,9 @@ pub(crate) enum Start {
 impl Start {
     /// For a task whose predecessor still runs, or that has none.
     pub(crate) fn planned(state: &ClusterState, service: &Service, version: Version) -> Self {
+        if version == service.spec_version && state.update_awaits_completions(service) {
+            return Self::First;
+        }
         let has_begun = service.begun == Some(version) || version != service.spec_version && service.begun.is_some();
         // Services that are restarted together do so in order.
         let mut dependencies =

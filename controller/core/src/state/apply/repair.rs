@@ -25,7 +25,9 @@ impl Edit<'_> {
             if service.stopped || service.removing || service.runs.is_some() || !visited.insert(id) {
                 continue;
             }
-            if service.begun != Some(service.spec_version) && service.replicas() != Some(0) {
+            let is_waiting =
+                service.begun != Some(service.spec_version) || self.state.update_awaits_completions(&service);
+            if is_waiting && service.replicas() != Some(0) {
                 pending.extend(
                     service.awaited_completions().filter(|awaited| service.spec.depends_on[&awaited.name].required),
                 );

@@ -31,7 +31,7 @@ impl Edit<'_> {
         }
         let rollout = &before.rollout;
         let same_task = before.spec.task == spec.task;
-        let under_way = self.is_under_way(before);
+        let under_way = self.state.is_under_way(before);
         let is_unproven =
             found.never_up.contains(&before.id.name) || under_way || rollout.on_trial && !self.has_passed(before);
         let earlier = match &rollout.earlier {
@@ -108,13 +108,6 @@ impl Edit<'_> {
         let current = |slot| self.state.current_task(&service.id, slot);
         let passes: Vec<bool> = self.state.slots_of(&service.id).filter_map(current).map(passed).collect();
         self.state.tracks_data() && !passes.is_empty() && !passes.contains(&false)
-    }
-
-    /// Whether some tasks still run a different task spec. The same spec under another version is only a restart.
-    fn is_under_way(&self, service: &Service) -> bool {
-        let other = |spec: &Arc<_>| **spec != service.spec.task;
-        let mut running = self.state.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
-        running.any(|task| self.state.task_spec(task).is_some_and(other))
     }
 
     pub(super) fn change_rollout(
