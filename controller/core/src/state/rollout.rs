@@ -142,6 +142,10 @@ impl ClusterState {
         service.awaited_completions().next().is_some()
             && !service.rollout.goes_back()
             && self.is_under_way(service)
-            && !self.tasks_of(&service.id).any(|task| task.spec_version == service.spec_version && self.is_up(task))
+            && !self.is_latest_up(service)
+    }
+
+    pub(super) fn is_latest_up(&self, service: &Service) -> bool {
+        self.tasks_of(&service.id).any(|task| task.spec_version == service.spec_version && self.is_up(task))
     }
 }

@@ -32,8 +32,24 @@ impl Edit<'_> {
                     service.awaited_completions().filter(|awaited| service.spec.depends_on[&awaited.name].required),
                 );
             }
-            self.repair_service(&service);
+            if self.began_trial_too_early(&service) {
+                self.bump_spec_version(&service.id);
+            } else {
+                self.repair_service(&service);
+            }
         }
+    }
+
+    /// Whether an update on trial is starting without a migration that this apply brings. Its failure would roll back
+    /// a correct version.
+    fn began_trial_too_early(&self, service: &Service) -> bool {
+        let mut one_shots = service.awaited_completions().filter_map(|id| self.state.services.get(&id));
+        service.rollout.on_trial
+            && !service.rollout.is_held()
+            && service.begun == Some(service.spec_version)
+            && !may_migrate(service)
+            && one_shots.any(|one_shot| one_shot.spec_version == self.version)
+            && !self.state.is_latest_up(service)
     }
 
     fn repair_service(&mut self, service: &Service) {
@@ -124,5 +140,9 @@ fn has_failed_to_start(service: &Service, task: &Task) -> bool {
     task.status.health == Health::Unhealthy
         && matches!(task.status.cause, Some(Cause::NotReady { .. }))
         && task.status.impairment.is_none()
-        && !(service.has_image_volumes || service.spec.task.has_writable_data())
+        && !may_migrate(service)
+}
+
+fn may_migrate(service: &Service) -> bool {
+    service.has_image_volumes || service.spec.task.has_writable_data()
 }
