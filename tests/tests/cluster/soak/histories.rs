@@ -14,10 +14,12 @@ use serde_json::{Value, json};
 
 use super::{
     commands::{TIMEOUT, attempt, retry},
-    observer::{Observer, in_background},
+    observer::Observer,
 };
 
 const FIRST_PORT: u16 = 8100;
+/// They take about as long as the faults. The number is fixed, so that a seed gives the same history on every machine.
+const COMMANDS: usize = 14;
 const COMMAND_INTERVAL: Duration = Duration::from_secs(2);
 /// How long rctl may clean up after Ctrl-C, before it is killed.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
@@ -62,7 +64,15 @@ pub(super) fn run_during(cluster: &TestCluster, mut rng: Rng, faults: impl FnOnc
         histories.push(History { cluster, rng: rng.another(), stack, port, restart, deploy, changes_spec, version: 1 });
     }
     concurrently(&mut histories, History::create);
-    in_background(COMMAND_INTERVAL, || concurrently(&mut histories, History::run_random_command), faults);
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            for _ in 0..COMMANDS {
+                thread::sleep(COMMAND_INTERVAL);
+                concurrently(&mut histories, History::run_random_command);
+            }
+        });
+        faults();
+    });
     let observer = Observer::new(cluster);
     concurrently(&mut histories, |history| {
         history.repair(&observer);
