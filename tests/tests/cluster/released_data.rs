@@ -98,6 +98,9 @@ fn has_its_snapshots(cluster: &Cluster) {
     cluster.ok(&["rollback", "--data", "--yes", "--settle=1s", "snapshots", "1"]);
     assert_eq!(sh(cluster, "snapshots/db", "echo $VERSION; cat /data/rows"), "1\nfirst\n");
     cluster.ok(&["rm", "--force", "--volumes", "snapshots"]);
+    // A project directory that a container has written to is kept until it is named.
+    assert!(cluster.path("agent/volumes/snapshots_uploads-9ba88c41").exists());
+    cluster.ok(&["volume", "rm", "snapshots_uploads-9ba88c41"]);
     // The named snapshot, and the data that the reverts have replaced, are kept without their volume.
     for copy in cluster.ok(&["volume", "ls", "-q"]).lines().filter(|name| name.starts_with("snapshots_data.")) {
         cluster.ok(&["volume", "rm", copy]);
