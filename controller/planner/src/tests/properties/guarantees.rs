@@ -119,6 +119,12 @@ fn the_replicas_of_a_project_directory_do_not_count_towards_a_majority() {
 }
 
 #[test]
+fn the_guarantees_hold_when_a_failed_update_is_stopped_during_a_backoff() {
+    let update = Action::Apply { service: "db", app: App::ExitsAtOnce, policy: Policy::Default };
+    play(&[(update, 20), (Action::Service("db", ServiceAction::Stop), 20), (update, 400)]);
+}
+
+#[test]
 fn the_guarantees_hold_without_spare_replicas() {
     let update = |service| (Action::Apply { service, app: App::ExitsAtOnce, policy: Policy::Default }, 20);
     for node in NODES {

@@ -377,7 +377,12 @@ fn on_service(Simulation { world, hosts, .. }: &mut Simulation, service: Service
         }
         ServiceAction::Rollout(action) => Command::ChangeRollout { services, action, by: "admin".to_owned() },
         ServiceAction::Restart => Command::Restart { services, tasks: [].into(), images: Default::default() },
-        ServiceAction::Stop => Command::Stop { services, grace: None },
+        ServiceAction::Stop => {
+            for container in hosts.containers.iter_mut().filter(|container| container.service == service) {
+                container.was_stopped = true;
+            }
+            Command::Stop { services, grace: None }
+        }
         ServiceAction::Start => Command::Start { services, attended: false, restart: false, grace: None },
         ServiceAction::Remove => Command::RemoveService { service },
         ServiceAction::Rebalance => Command::Rebalance { services },

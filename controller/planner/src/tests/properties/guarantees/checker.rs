@@ -229,7 +229,7 @@ impl Checker<'_> {
                 .hosts
                 .replicas(&new.service)
                 .get(&new.slot)
-                .is_some_and(|runs| runs.iter().any(|run| matches!(run.stop, Some((StopReason::Requested, _)))));
+                .is_some_and(|runs| runs.iter().any(|run| run.was_stopped));
         let is_update = new.version == service.spec_version
             && !was_stopped
             && !is_restart

@@ -116,6 +116,8 @@ pub(super) struct Container {
     pub(super) is_orphaned: bool,
     /// Its service's update has been held as failed since it exited.
     pub(super) was_held: bool,
+    /// A user has stopped its service since it started, perhaps while the replica had no container.
+    pub(super) was_stopped: bool,
     pub(super) local_restarts: Option<Box<LocalRestarts>>,
     /// Why it was told to stop, and at what age.
     pub(super) stop: Option<(StopReason, u64)>,

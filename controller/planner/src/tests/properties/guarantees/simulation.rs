@@ -212,6 +212,7 @@ impl Simulation {
             is_isolated: false,
             is_orphaned: false,
             was_held: false,
+            was_stopped: false,
             local_restarts: None,
             stop: if let Desired::Stop(reason) = &task.desired { Some((reason.clone(), 0)) } else { None },
             exit: None,
