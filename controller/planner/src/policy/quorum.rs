@@ -32,10 +32,14 @@ use crate::{
 pub(super) struct Quorum {
     members: usize,
     up: usize,
+    /// The members that are starting for the first time.
+    joining: usize,
     /// A member that waits for its data on a Down node.
     lost: Option<Arc<Task>>,
     /// A member in another service that is not up.
     failing: Option<Arc<Task>>,
+    /// Whether any such member is past its first start.
+    has_failed_peer: bool,
     /// The members in other services that are being replaced.
     replacements: Vec<Wait>,
 }
@@ -60,6 +64,7 @@ impl Quorum {
                 }
                 quorum.members += 1;
                 quorum.up += usize::from(condition.is_up());
+                quorum.joining += usize::from(is_joining(&serving));
                 if condition == ReplicaCondition::Lost && volumes::keeps(state, member, slot, node).is_some() {
                     quorum.lost = Some(Arc::clone(task));
                 } else if member.id != service.id && !waits_for(state, member, task, service) {
@@ -86,6 +91,7 @@ impl Quorum {
             self.replacements.push(Wait::Up(task));
         } else {
             self.failing = Some(task);
+            self.has_failed_peer |= !is_joining(record);
         }
     }
 
@@ -98,7 +104,9 @@ impl Quorum {
             return Err(wait.clone());
         }
         let is_majority = |up: usize| up * 2 > self.members;
-        match self.lost.as_ref().or(self.failing.as_ref().filter(|_| is_majority(self.up))) {
+        // A scale-up does not end the majority that the earlier members have.
+        let has_quorum = is_majority(self.up) || self.has_failed_peer && self.up * 2 > self.members - self.joining;
+        match self.lost.as_ref().or(self.failing.as_ref().filter(|_| has_quorum)) {
             Some(task) if !is_majority(self.up.saturating_sub(count)) => Err(Wait::Quorum(Arc::clone(task))),
             _ => Ok(()),
         }
@@ -108,6 +116,13 @@ impl Quorum {
     pub(super) fn spend(&mut self) {
         self.up = self.up.saturating_sub(1);
     }
+}
+
+fn is_joining(TaskRecord { task, condition, success, .. }: &TaskRecord) -> bool {
+    *condition == ReplicaCondition::Starting
+        && *success == Success::None
+        && task.replaces.is_none()
+        && task.status.local_restart_count() == 0
 }
 
 /// Whether the peer's task may be unable to start before the service is updated. Waiting for it would be a deadlock.

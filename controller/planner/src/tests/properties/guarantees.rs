@@ -125,6 +125,22 @@ fn the_guarantees_hold_when_a_failed_update_is_stopped_during_a_backoff() {
 }
 
 #[test]
+fn a_scale_up_does_not_let_a_member_stop_while_another_is_failing() {
+    let mut simulation = Simulation::new();
+    repair(&mut simulation);
+    for action in [
+        Action::Replica("shard", 0, ReplicaAction::KillWithoutLeader),
+        Action::Apply { service: "db", app: App::Works, policy: Policy::Default },
+        Action::Service("shard", ServiceAction::Scale(3)),
+    ] {
+        perform(&mut simulation, action);
+        simulation.run(0);
+    }
+    assert!(simulation.hosts.running().any(|container| container.service == service_id("db") && container.serves()));
+    repair(&mut simulation);
+}
+
+#[test]
 fn the_guarantees_hold_without_spare_replicas() {
     let update = |service| (Action::Apply { service, app: App::ExitsAtOnce, policy: Policy::Default }, 20);
     for node in NODES {
