@@ -22,6 +22,14 @@ fn project<'a>(cluster: &'a Cluster, image: &str) -> Project<'a> {
     project
 }
 
+/// A purge keeps volumes, which would count as leftovers.
+#[track_caller]
+fn remove(cluster: Cluster) {
+    cluster.ok(&["rm", "p"]);
+    cluster.ok(&["volume", "rm", "p_data-3a6eb079"]);
+    cluster.down();
+}
+
 impl Project<'_> {
     #[track_caller]
     fn git(&self, line: &str) {
@@ -63,7 +71,7 @@ fn fetched_work_survives_an_undo_and_an_older_checkout_until_it_is_committed() {
     project.git("switch -");
     project.ok("apply");
     assert_eq!(content(), "2empty");
-    cluster.down();
+    remove(cluster);
 }
 
 #[test]
@@ -84,7 +92,7 @@ fn neither_a_placeholder_nor_a_late_seed_disturbs_a_database() {
     apply.type_in(b"y\n");
     assert_eq!(apply.rctl.code(), Some(1), "{}", apply.shown());
     assert_eq!(project.ok("exec web cat /data/app.db"), "rows");
-    cluster.down();
+    remove(cluster);
 }
 
 #[test]
@@ -110,7 +118,7 @@ fn an_implicit_build_asks_and_the_next_apply_protects_a_database() {
     project.write_in_container("index", "live");
     project.ok("apply");
     assert_eq!(project.ok("exec web ls /data"), "index\ntable\n");
-    cluster.down();
+    remove(cluster);
 }
 
 #[test]
@@ -133,6 +141,6 @@ fn a_file_from_one_cluster_reaches_another() {
     project.write("data/migration", "edited");
     project.ok("apply");
     assert_eq!(project.ok("exec web cat /data/migration"), "edited");
-    staging.down();
-    production.down();
+    remove(staging);
+    remove(production);
 }
