@@ -191,9 +191,32 @@ unpack_busybox() {
         || die "cannot download busybox-static: check apt's sources and proxy, or put a static busybox into $BUSYBOX_DIRECTORY"
 }
 
+QEMU_DIRECTORY=$CHECKOUT/target/tools/qemu
+PATH=$PATH:$QEMU_DIRECTORY/wrappers
+
+# simulate_install PACKAGE ACTION: the packages that installing it would add (Inst) or remove (Remv).
+simulate_install() {
+    apt-get install --simulate --no-install-recommends "$1" | awk -v action="$2" '$1 == action { print $2 }'
+}
+
+# Unpacks a qemu-system package and its missing dependencies. Wrappers tell its programs where those are.
+unpack_qemu() {
+    local package program wrapper
+    echo "Unpacking $1 into $QEMU_DIRECTORY"
+    mkdir -p "$QEMU_DIRECTORY/wrappers" || die "cannot create $QEMU_DIRECTORY"
+    for package in $(simulate_install "$1" Inst); do
+        unpack_package "$package" "$QEMU_DIRECTORY" || die "cannot download $package: check apt's sources and proxy"
+    done
+    for program in "$QEMU_DIRECTORY"/usr/bin/qemu-system-*; do
+        wrapper=$QEMU_DIRECTORY/wrappers/${program##*/}
+        install -m 755 "$CHECKOUT/deploy/unpacked-qemu" "$wrapper" || die "cannot create $wrapper"
+    done
+    give_back "$CHECKOUT/target"
+}
+
 # Without recommended packages, some of which are services. On Ubuntu, needrestart would restart running ones.
 install_missing() {
-    local package packages=()
+    local package packages=() installable=()
     [ ${#missing[@]} -gt 0 ] || return 0
     command -v apt-get > /dev/null \
         || die "these packages are missing, and there is no apt-get to install them: ${missing[*]}"
@@ -208,11 +231,20 @@ install_missing() {
     missing=()
     [ ${#packages[@]} -gt 0 ] || return 0
     [ "$(id -u)" -eq 0 ] || die "packages are missing: sudo apt-get install --no-install-recommends ${packages[*]}"
-    echo "Installing ${packages[*]}"
     apt-get update -qq || true
+    for package in "${packages[@]}"; do
+        # A qemu-utils from backports conflicts with the distribution's own QEMU.
+        if [[ $package = qemu-system-* ]] && [ -n "$(simulate_install "$package" Remv)" ]; then
+            unpack_qemu "$package"
+        else
+            installable+=("$package")
+        fi
+    done
+    [ ${#installable[@]} -gt 0 ] || return 0
+    echo "Installing ${installable[*]}"
     DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 \
-        apt-get install -y -qq --no-install-recommends --no-remove "${packages[@]}" > /dev/null \
-        || die "apt-get could not install ${packages[*]}"
+        apt-get install -y -qq --no-install-recommends --no-remove "${installable[@]}" > /dev/null \
+        || die "apt-get could not install ${installable[*]}"
 }
 
 # unpack_package PACKAGE DIRECTORY [PATH...]: extracts a Debian package, or some of its paths, and runs none of its scripts.

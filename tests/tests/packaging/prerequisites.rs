@@ -112,3 +112,25 @@ fn a_static_busybox_is_unpacked_once_beside_a_dynamic_one() {
         assert_eq!(run_with(&["bash"], &script), format!("download\n{}\n", fs::metadata(busybox()).unwrap().len()));
     }
 }
+
+#[test]
+fn qemu_is_unpacked_once_if_installing_it_would_remove_a_package() {
+    if skip_without(&["dpkg-deb"]) {
+        return;
+    }
+    let script = r#"mkdir -p package/DEBIAN package/usr/bin
+        stub package/usr/bin/qemu-system-test 'shift $(($# - 1)); echo "unpacked $1"'
+        printf '%s: 11\n' Package Version Architecture Maintainer Description > package/DEBIAN/control
+        dpkg-deb -Znone --build package qemu-system-test_1.deb > /dev/null
+        stub bin/id 'echo 0'
+        stub bin/apt-get "case \$* in
+            *--simulate*) echo Remv qemu-utils; echo Inst qemu-system-test ;;
+            download*) echo download >> $PWD/calls; cp $PWD/*.deb . ;;
+            install*) echo install >> $PWD/calls ;;
+        esac"
+        . deploy/common.sh
+        for round in 1 2; do need qemu-system-test qemu-system-test; install_missing > /dev/null; done
+        cat calls
+        qemu-system-test --version"#;
+    assert_eq!(run_with(&["bash"], script), "download\nunpacked --version\n");
+}
