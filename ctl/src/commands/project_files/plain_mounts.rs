@@ -22,9 +22,17 @@ use crate::{
     render::notice,
 };
 
-/// The sources with local files that stay bind mounts, each with the nodes that see those files.
+/// The local sources that stay bind mounts.
 #[derive(Debug, Default)]
-pub(in crate::commands) struct LocalSources(Vec<(PathBuf, BTreeSet<String>)>);
+pub(in crate::commands) struct LocalSources(Vec<LocalSource>);
+
+#[derive(Debug)]
+struct LocalSource {
+    path: PathBuf,
+    has_files: bool,
+    /// The nodes on which the path leads to the same place as here.
+    seen_by: BTreeSet<String>,
+}
 
 impl LocalSources {
     /// Sends the read-only sources that the container's node would not see.
@@ -43,13 +51,15 @@ impl LocalSources {
             // Such as `$PWD/html`.
             let is_inside = source.starts_with(&directory) && directory.parent().is_some();
             let has_files = source.is_file() || source.is_dir() && has_content(&source).unwrap_or(true);
-            if !has_files || !is_relative && !is_inside {
+            let is_for_output = !read_only && (source.is_dir() || !source.exists());
+            if !has_files && !is_for_output || !is_relative && !is_inside {
                 continue;
             }
-            let (stack, paths) = (StackName::of_containers().to_string(), vec![source.display().to_string()]);
+            let existing = source.ancestors().find(|path| path.exists()).unwrap_or(&source);
+            let (stack, paths) = (StackName::of_containers().to_string(), vec![existing.display().to_string()]);
             let request = wire::LocateFilesRequest { stack, paths, ..Default::default() };
             let found = cluster::locate(roster_client::volumes_over(transport.clone()), request).await?;
-            let Some(nodes) = found.and_then(|found| Nodes::new(found, &source)) else { continue };
+            let Some(nodes) = found.and_then(|found| Nodes::new(found, existing)) else { continue };
             let is_seen =
                 nodes.with_checkout.iter().any(|node| settings.node.as_ref().is_none_or(|chosen| chosen == node));
             let may_be_data = nodes.written.contains(&source) || !is_relative && nodes.any_has(&source);
@@ -58,7 +68,7 @@ impl LocalSources {
                 notice::note(&format!("{} is sent for {}; later edits are not", source.display(), target.display()));
                 *mount = Mount::Sent { image: sent.pack_source(&source)?, target, read_only };
             } else {
-                this.0.push((source, nodes.with_checkout));
+                this.0.push(LocalSource { path: source, has_files, seen_by: nodes.with_checkout });
             }
         }
         sent.upload_over(transport).await?;
@@ -66,12 +76,19 @@ impl LocalSources {
     }
 
     pub(in crate::commands) fn warn_unless_seen_by(&self, node: &NodeId) {
-        for (source, _) in self.0.iter().filter(|(_, nodes)| !nodes.contains(node.as_str())) {
-            notice::warn(&format!(
-                "the container does not get the files in {}, but that path on node {node}, which may be empty. With \
-                 `:ro`, up to 100 MiB are sent. To write to them, use a Compose file and `rctl run --build SERVICE`",
-                source.display()
-            ));
+        for source in self.0.iter().filter(|source| !source.seen_by.contains(node.as_str())) {
+            let path = source.path.display();
+            if source.has_files {
+                notice::warn(&format!(
+                    "the container does not get the files in {path}, but that path on node {node}, which may be empty. \
+                     With `:ro`, up to 100 MiB are sent. To write to them, use a Compose file and `rctl run --build SERVICE`"
+                ));
+            } else {
+                notice::warn(&format!(
+                    "what the container writes to {path} stays at that path on node {node}. To get it on this machine, \
+                     use a Compose file, `rctl run SERVICE` and `rctl fetch`"
+                ));
+            }
         }
     }
 }

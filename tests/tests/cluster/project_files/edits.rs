@@ -57,6 +57,14 @@ fn commands_use_the_edits_or_say_that_they_do_not() {
 
     assert_eq!(site.ok(&["run", "--rm", "-v", "./conf:/c:ro", "roster-hello", "cat", "/c/main"]).stdout, "c");
     assert_mentions(&site.ok(&["run", "--rm", "-v", "./app:/app", "roster-hello", "true"]), "does not get the files");
+    fs::create_dir(checkout.join("empty")).unwrap();
+    for mount in ["./empty:/out", "./missing/below:/out"] {
+        assert_mentions(&site.ok(&["run", "--rm", "-v", mount, "roster-hello", "true"]), "stays at that path on node");
+    }
+    let shared = tempfile::tempdir().unwrap();
+    let local =
+        site.rctl_in(shared.path(), &["run", "--rm", "-v", "./out:/out", "roster-hello", "touch", "/out/result"]);
+    assert!(shared.path().join("out/result").exists() && !local.stderr.contains("stays at"), "{local:?}");
     site.cluster.down();
 }
 
