@@ -152,7 +152,7 @@ impl ProjectFiles {
                 }
                 self.stored.push(StoredMount { mount_points: inner, ..stored });
             }
-            Treatment::Refuse => return Err(never_sent(&title, source, target)),
+            Treatment::Refuse => return Err(never_sent(&title, &mounts::shown(project, source), target)),
         }
         Ok(())
     }
@@ -304,11 +304,10 @@ fn candidate(project: &ProjectMount, sent: &[SentMount]) -> Candidate {
     }
 }
 
-fn never_sent(service: &str, source: &Path, target: &Path) -> Error {
+fn never_sent(service: &str, source: &str, target: &Path) -> Error {
     Error::Refused(format!(
         "{service}: no node has {source}, and `.env` and `.git` are never sent, because they often hold credentials. \
          Replace the mount with {}. Or write `x-send: false` on the mount",
         report::secret_advice(source, target),
-        source = source.display(),
     ))
 }

@@ -1,7 +1,7 @@
 //! What a plan or an apply says about project files.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
 };
 
@@ -72,23 +72,8 @@ pub(super) fn warn_of_update(update: &Update, loaded: &Loaded) {
     let (mount, name) = (update.mount(), &stack.name);
     let (service, target) = (&mount.project.mount.service, &mount.project.mount.target);
     if !update.is_ignored {
-        let ignored =
-            update.unreported.ignored.iter().filter(|path| path.file_name().is_some_and(|name| name != ".env"));
-        let sources = Vec::from_iter(loaded.project_mounts.iter().map(|project| project.mount.source.clone()));
-        let ignored =
-            names(ignored.filter(|path| !sources.contains(&mount.source().join(path))).map(|path| mount.shown(path)));
-        if !ignored.is_empty() {
-            notice::warn(&format!(
-                "{name}: {target:?} leaves out what Git ignores: {ignored}. If {service} needs one, give it a mount of its own"
-            ));
-        }
-        let has_secret = stack.services[service].task.files.iter().any(|file| file.target == target.join(".env"));
-        if update.unreported.env_modified.is_some() && !has_secret {
-            notice::warn(&format!(
-                "{name}: `.env` is never sent. If {service} reads that file, add {}",
-                secret_advice(mount.shown(".env").as_ref(), &target.join(".env"))
-            ));
-        }
+        warn_of_ignored(update, loaded);
+        warn_of_env(update, stack);
     }
     let overwritten = update.previews.values().filter(|_| update.is_changed).flat_map(|preview| &preview.overwritten);
     let overwritten = names(overwritten.map(|path| mount.shown(path)));
@@ -111,11 +96,52 @@ pub(super) fn warn_of_update(update: &Update, loaded: &Loaded) {
     }
 }
 
-pub(super) fn secret_advice(source: &Path, target: &Path) -> String {
+fn warn_of_ignored(update: &Update, loaded: &Loaded) {
+    let mount = update.mount();
+    let ignored = Vec::from_iter(update.unreported.ignored.iter().filter(|path| {
+        let source = mount.source().join(path);
+        path.file_name().is_some_and(|name| name != ".env")
+            && loaded.project_mounts.iter().all(|project| project.mount.source != source)
+    }));
+    // A file is more likely to be needed than a directory, which is usually a cache.
+    let file = ignored.iter().find(|path| mount.source().join(path).is_file());
+    let Some(example) = file.or(ignored.first()) else { return };
+    let target = &mount.project.mount.target;
+    let mode = if file.is_some() { "" } else { ":ro" };
+    let entry = format!("{}:{}{mode}", mount.shown(example), target.join(example).display());
+    notice::warn(&format!(
+        "{}: {target:?} leaves out what Git ignores: {}. To send one, add a mount such as {entry:?} to each service \
+         that needs it",
+        loaded.stack.name,
+        names(ignored.iter().map(|path| mount.shown(path)))
+    ));
+}
+
+fn warn_of_env(update: &Update, stack: &StackSpec) {
+    if update.unreported.env_modified.is_none() {
+        return;
+    }
+    let mut by_target: BTreeMap<PathBuf, Vec<String>> = BTreeMap::new();
+    for mount in update.mounts.iter().map(|stored| &stored.project.mount) {
+        let target = mount.target.join(".env");
+        if stack.services[&mount.service].task.files.iter().all(|file| file.target != target) {
+            by_target.entry(target).or_default().push(mount.service.to_string());
+        }
+    }
+    for (target, services) in by_target {
+        notice::warn(&format!(
+            "{}: `.env` is never sent to {}. To each service that reads that file, add {}",
+            stack.name,
+            names(services),
+            secret_advice(&update.mount().shown(".env"), &target)
+        ));
+    }
+}
+
+pub(super) fn secret_advice(source: &str, target: &Path) -> String {
     format!(
-        "`secrets: [{{source: env, target: {}}}]`, and declare `secrets: {{env: {{file: {}}}}}` at the top level",
-        target.display(),
-        source.display()
+        "`secrets: [{{source: env, target: {}}}]`, and declare `secrets: {{env: {{file: {source}}}}}` at the top level",
+        target.display()
     )
 }
 

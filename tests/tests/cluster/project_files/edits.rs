@@ -132,3 +132,35 @@ fn a_seed_follows_constraints_and_read_only_mounts_leave_an_unwritten_directory(
     assert!(replicas.iter().any(|task| node(task) != node(&replicas[0])), "{replicas:?}");
     site.cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn following_the_advice_provides_ignored_files_and_the_env_file() {
+    let site = Site::new(|_| {});
+    let checkout = site.checkout();
+    let write_file = |mounts: &str, keys: &str, top: &str| {
+        let service = format!("{{{SLEEPER}, volumes: ['.:/app', {mounts}], {keys}}}");
+        write(&checkout, &[("compose.yaml", &format!("services:\n  web: {service}\n  worker: {service}\n{top}"))]);
+    };
+    let (secret, declaration) = ("secrets: [{source: env, target: /app/.env}]", "secrets: {env: {file: ./.env}}");
+    let (file, directory) = (r#""./local.json:/app/local.json""#, r#""./dist:/app/dist:ro""#);
+    write(&checkout, &[(".gitignore", "local.json\ndist\n.env\n"), ("local.json", "j"), (".env", "A=1")]);
+    git_init(&checkout);
+    write_file("'./.env:/app/.env'", "", "");
+    assert_mentions(&site.try_apply(&[]), declaration);
+
+    write_file("", "", "");
+    let applied = site.apply();
+    for advice in [file, "never sent to web, worker", secret, declaration] {
+        assert_mentions(&applied, advice);
+    }
+    write(&checkout, &[("dist/page", "p")]);
+    assert_mentions(&site.apply(), directory);
+
+    write_file(&format!("{file}, {directory}"), secret, declaration);
+    site.apply();
+    for service in ["web", "worker"] {
+        assert_eq!(site.shell(service, "cd /app && cat local.json dist/page .env"), "jpA=1");
+    }
+    site.cluster.down();
+}
