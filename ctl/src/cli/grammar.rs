@@ -135,8 +135,10 @@ pub fn parse(mut words: Vec<OsString>) -> Result<Cli, Error> {
             // `config` takes an unknown subcommand for a file, which then conflicts with the next word.
             Err(error) if matches!(error.kind(), ErrorKind::InvalidSubcommand | ErrorKind::ArgumentConflict) => error,
             Err(error) => {
-                let name = words.get(command_begins(&grammar, &words));
-                return Err(option_hint(&error, name).unwrap_or_else(|| trim_suggestions(error)));
+                let (before, from_command) = words.split_at(command_begins(&grammar, &words));
+                return Err(
+                    option_hint(&error, before, from_command.first()).unwrap_or_else(|| trim_suggestions(error))
+                );
             }
         };
         let at = command_begins(&grammar, &words);
@@ -167,11 +169,15 @@ fn hint(text: &str) -> String {
         + "\n"
 }
 
-/// Names the equivalent if the command `name` was given another tool's option.
-fn option_hint(error: &Error, name: Option<&OsString>) -> Option<Error> {
+/// Names the equivalent if the command `name` was given another tool's option. `before` has the words before `name`.
+fn option_hint(error: &Error, before: &[OsString], name: Option<&OsString>) -> Option<Error> {
     let Some(ContextValue::String(option)) = error.get(ContextKind::InvalidArg) else { return None };
+    // After commands such as `login` and `logs`, other tools give `-p` other meanings.
+    let short_means_project = before.iter().any(|word| word == "-p") || name.is_some_and(|name| name == "build");
     let hint = if option == "-H" {
         "use `--endpoint HOST:PORT` with `--credentials FILE`, or `--context NAME`"
+    } else if option == "--project-name" || option == "-p" && short_means_project {
+        "to name the project's stack for every command, run `export COMPOSE_PROJECT_NAME=NAME`"
     } else {
         let name = name?.to_str()?;
         aliases::OPTIONS.iter().find(|(command, options, _)| *command == name && options.contains(&option.as_str()))?.2

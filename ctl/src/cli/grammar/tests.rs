@@ -314,3 +314,11 @@ fn image_inspect_takes_an_output_format() {
         assert!(command.contains(&format!("output: {expected}")), "{command}");
     }
 }
+
+#[test]
+fn a_project_name_that_a_command_lacks_points_to_the_variable() {
+    for line in ["-p shop apply", "--project-name shop build", "build -p shop", "ps --project-name=shop"] {
+        let error = parse(words(line)).unwrap_err().to_string();
+        assert!(error.contains("COMPOSE_PROJECT_NAME=NAME"), "{line}: {error}");
+    }
+}
