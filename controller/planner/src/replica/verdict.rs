@@ -138,6 +138,14 @@ impl Evidence<'_> {
     fn conclusive_failure(self, replica: &Replica) -> Option<TaskRecord> {
         let failed = TaskRecord::new(self.state, self.service, replica.failure.as_ref()?, self.clock);
         let (newest, status) = (&replica.newest.task, &failed.task.status);
+        // A user's retry of a replica that had used up its attempts is judged by its own result.
+        if failed.task.id != newest.id
+            && let Some(last) = newest.replaces.as_ref().and_then(|last| self.state.tasks.get(last))
+            && last.desired == Desired::Stop(StopReason::Restarted)
+            && matches!(last.status.cause, Some(Cause::GaveUp { .. }))
+        {
+            return None;
+        }
         let (has_exited, was_unhealthy) =
             (status.state.is_terminal(), matches!(status.cause, Some(Cause::Unhealthy { .. })));
         // A database may be recovering, so its agent decides when to stop it.

@@ -15,7 +15,7 @@ use roster_controller_core::state::{
     ClusterState, MoveStep,
     command::{Command, Outcome, Refusal},
 };
-use roster_model::node::Availability;
+use roster_model::{node::Availability, spec::FailureAction};
 use serde::{
     Deserialize,
     de::value::{Error, StrDeserializer},
@@ -115,6 +115,14 @@ fn the_replicas_of_a_project_directory_do_not_count_towards_a_majority() {
     let restart = Action::Service("shard", ServiceAction::Restart);
     for node in NODES {
         play(&[(scale, 100), (Action::Node(node, NodeAction::PowerOff), 400), (restart, 100)]);
+    }
+}
+
+#[test]
+fn the_guarantees_hold_when_an_exhausted_update_is_retried_with_another_policy() {
+    let update = |policy| Action::Apply { service: "limited", app: App::ExitsAtOnce, policy };
+    for seconds in [0, 400] {
+        play(&[(update(Policy::OnFailure(FailureAction::Continue)), 20), (update(Policy::Default), seconds)]);
     }
 }
 
