@@ -41,6 +41,10 @@ pub(crate) fn next_version(
         Some(last) if service.is_held_as_failed() && last.spec_version == service.spec_version => {
             after_failure(state, service, &TaskRecord::new(state, service, last, clock))
         }
+        // The update has failed in another replica since this one was stopped for it.
+        Some(last) if service.is_held_as_failed() && last.desired == Desired::Stop(StopReason::Updated) => {
+            fallback(state, service, &TaskRecord::new(state, service, last, clock)).unwrap_or(service.spec_version)
+        }
         Some(last) if is_begun(state, service, last) => service.spec_version,
         Some(last) => last.spec_version,
     };

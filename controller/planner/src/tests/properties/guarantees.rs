@@ -127,6 +127,13 @@ fn the_guarantees_hold_when_an_exhausted_update_is_retried_with_another_policy()
 }
 
 #[test]
+fn the_guarantees_hold_when_an_update_fails_while_its_stopped_replicas_are_drained() {
+    let update = Action::Apply { service: "exporter", app: App::NeverStarts, policy: Policy::Default };
+    let drain = |node| Action::Node(node, NodeAction::Set(Availability::Drain));
+    play(&[(update, 0), (drain("a"), 0), (drain("b"), 20)]);
+}
+
+#[test]
 fn the_guarantees_hold_when_a_failed_update_is_stopped_during_a_backoff() {
     let update = Action::Apply { service: "db", app: App::ExitsAtOnce, policy: Policy::Default };
     play(&[(update, 20), (Action::Service("db", ServiceAction::Stop), 20), (update, 400)]);
