@@ -14,6 +14,7 @@ use roster_model::{
     id::ServiceId,
     spec::{Autoscale, MILLI},
     task::Desired,
+    time::Timestamp,
 };
 use roster_proto::wire::metric_series::Kind;
 use roster_util::error::chain;
@@ -46,6 +47,8 @@ pub struct Autoscaler {
 struct Watched {
     /// The policy under which the samples were taken.
     autoscale: Autoscale,
+    /// The service's, because one that is removed and created again between two samples has the same ID.
+    created: Timestamp,
     samples: Samples,
     /// Why the load cannot be measured, and for how many consecutive samples that has been the result.
     problem: (Option<String>, u32),
@@ -102,8 +105,10 @@ impl Autoscaler {
                     .insert((Kind::Custom, name.clone()), sampler.metric(&service.id, name).map(|metric| metric.sum));
             }
             if let Some(autoscale) = &service.spec.autoscale {
-                let known = before.remove(&service.id).filter(|known| known.autoscale == *autoscale);
-                let mut current = known.unwrap_or_else(|| Watched::new(autoscale.clone()));
+                let mut current = match before.remove(&service.id) {
+                    Some(known) if known.autoscale == *autoscale && known.created == service.created => known,
+                    _ => Watched::new(autoscale.clone(), service.created),
+                };
                 let measurement = sampler.measure(service, autoscale);
                 commands.extend(current.observe(service, &measurement, elapsed));
                 current.describe(state, service, measurement, &mut reading);
@@ -122,8 +127,8 @@ fn measured_services(state: &ClusterState) -> impl Iterator<Item = &Arc<Service>
 }
 
 impl Watched {
-    fn new(autoscale: Autoscale) -> Self {
-        Self { autoscale, samples: Samples::default(), problem: (None, 0) }
+    fn new(autoscale: Autoscale, created: Timestamp) -> Self {
+        Self { autoscale, created, samples: Samples::default(), problem: (None, 0) }
     }
 
     fn observe(&mut self, service: &Service, measurement: &Measurement, now: Duration) -> Vec<Command> {
