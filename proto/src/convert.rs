@@ -12,6 +12,7 @@ mod container;
 pub mod fault;
 pub mod files;
 mod health;
+mod http;
 mod incident;
 mod kernel;
 mod networks;

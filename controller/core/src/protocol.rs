@@ -145,12 +145,16 @@ pub const CONVERGENCE: u32 = 9;
 /// The version that added `x-metrics`, and autoscaling on them and on requests in flight.
 pub const METRICS: u32 = 9;
 
+/// The version that added `x-balance`, `x-route` and certificates.
+pub const PROXY: u32 = 9;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {
         Feature::Probes | Feature::Hooks => PROBES,
         Feature::PlainContainers => PLAIN,
         Feature::Metrics => METRICS,
+        Feature::Proxy => PROXY,
         Feature::SentFiles => SENT_FILES,
         Feature::SecretVariables => SECRET_VARIABLES,
         Feature::ReplicaVolumes => MOVES,

@@ -33,6 +33,7 @@ mod replacements;
 mod requests;
 mod restart_policy;
 mod rollout;
+mod routes;
 mod security;
 pub mod settings;
 mod slots;

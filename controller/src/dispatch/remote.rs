@@ -6,6 +6,7 @@
 //! are skipped.
 
 mod batching;
+mod http;
 mod replacements;
 
 use std::{
@@ -23,7 +24,7 @@ use roster_model::{
     id::{NetworkName, NodeId, ServiceId, TaskId, Version},
     network::NetworkSettings,
     node::NodeState,
-    remote::{Host, Hosts, RemoteDiff, RemoteReplica, Replacements, Standing},
+    remote::{Host, Hosts, HttpRouting, RemoteDiff, RemoteReplica, Replacements, Standing},
     task::{Desired, Handling, Readiness, Task, TaskState},
 };
 use roster_proto::wire;
@@ -51,6 +52,7 @@ struct Overview {
     /// Services with session affinity: a client is always routed to the same replica.
     affine: Arc<BTreeSet<ServiceId>>,
     interruptions: Arc<Interruptions>,
+    http: Arc<HttpRouting>,
 }
 
 /// The latest overview, shared by all sessions.
@@ -112,6 +114,10 @@ impl Overview {
             }
         }
         self.interruptions = Arc::new(self.interruptions.updated(state, interrupted));
+        let http = http::routing(state);
+        if *self.http != http {
+            self.http = Arc::new(http);
+        }
         self.tasks = state.tasks.clone();
         self.networks = state.networks.clone();
         self.version = state.version;
@@ -190,7 +196,13 @@ impl SentView {
         }
         self.follow_own(node, &now, &mut diff);
         self.forget(everywhere, &mut diff);
-        if own != self.own {
+        let mut has_same_routes = true;
+        if self.overview.http != now.http {
+            has_same_routes = self.overview.http.routed_services().eq(now.http.routed_services());
+            self.overview.http = now.http.clone();
+            diff.http = Some(now.http.clone());
+        }
+        if own != self.own || !has_same_routes {
             // The set of relevant replicas has changed, including among the unchanged ones.
             self.own = own;
             self.overview.replicas.clear();
@@ -246,7 +258,8 @@ impl SentView {
     }
 
     fn concerns(&self, node: &NodeId, replica: &RemoteReplica) -> bool {
-        let publishes = !replica.ports.is_empty() && replica.published_at.is_some();
+        let is_public = !replica.ports.is_empty() || self.overview.http.has_routes(&replica.service);
+        let publishes = is_public && replica.published_at.is_some();
         replica.node != *node && (publishes || replica.addresses.keys().any(|network| self.own.contains(network)))
     }
 

@@ -143,6 +143,8 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
         expose: Default::default(),
         log_limits: super::logging::limits(context, &fields),
         unlimited_pids,
+        balance: None,
+        routes: Vec::new(),
         mode,
         restart: deploy.restart,
         update: deploy.update,

@@ -55,6 +55,8 @@ pub enum Feature {
     Preparation,
     /// HTTP, TCP and gRPC probes, and readiness.
     Probes,
+    /// The HTTP proxy, for `x-balance` and `x-route`.
+    Proxy,
     /// A volume for each replica. Agents need no support.
     ReplicaVolumes,
     /// Failure actions of updates. Agents need no support.
@@ -93,7 +95,7 @@ pub enum Feature {
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 40] = [
+    pub const ALL: [Self; 41] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
@@ -119,6 +121,7 @@ impl Feature {
         Self::Preparation,
         Self::Probes,
         Self::ProjectListings,
+        Self::Proxy,
         Self::ReplicaVolumes,
         Self::Rollback,
         Self::Schedules,
@@ -163,6 +166,7 @@ impl Feature {
             Self::Preparation => "preparation",
             Self::Probes => "probes",
             Self::ProjectListings => "project_listings",
+            Self::Proxy => "proxy",
             Self::ReplicaVolumes => "replica_volumes",
             Self::Rollback => "rollback",
             Self::Schedules => "schedules",
@@ -219,6 +223,7 @@ impl ServiceSpec {
         features.extend((!self.depends_on.is_empty()).then_some(Feature::DependsOn));
         features.extend(self.autoscale.is_some().then_some(Feature::Autoscale));
         features.extend(self.uses_metrics().then_some(Feature::Metrics));
+        features.extend(self.uses_proxy().then_some(Feature::Proxy));
         features.extend(self.affinity.then_some(Feature::Networks));
         features.extend((self.placement != Placement::default()).then_some(Feature::Placement));
         let acts = self.update.failure_action != FailureAction::Pause || self.update.max_failure_ratio > 0;

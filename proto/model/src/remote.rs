@@ -4,6 +4,8 @@
 //! It is derived from the agents' reports, changes with the health of every replica, and is never stored by the
 //! controllers. A session starts with an empty state, and later messages are diffs.
 
+mod http;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv4Addr,
@@ -13,6 +15,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+pub use self::http::{HttpRouting, HttpService};
 use crate::{
     assignment::PublishedPort,
     id::{NetworkName, NodeId, ServiceId, TaskId, Version},
@@ -36,6 +39,8 @@ pub struct Remote {
     /// Not stored, because it is valid only for seconds.
     #[serde(skip)]
     pub replacements: Replacements,
+    #[serde(default, skip_serializing_if = "crate::spec::is_default")]
+    pub http: Arc<HttpRouting>,
 }
 
 /// The tasks that have worked and have ended or are about to, and whose replacements are not up yet.
@@ -128,6 +133,8 @@ pub struct RemoteDiff {
     pub remembered: BTreeSet<TaskId>,
     /// `None`: unchanged.
     pub replacements: Option<Replacements>,
+    /// `None`: unchanged.
+    pub http: Option<Arc<HttpRouting>>,
 }
 
 impl Remote {
@@ -138,6 +145,9 @@ impl Remote {
         }
         if let Some(replacements) = diff.replacements {
             self.replacements = replacements;
+        }
+        if let Some(http) = diff.http {
+            self.http = http;
         }
         // The cost is proportional to the diff, not to the state, in which thousands of replicas stay unchanged.
         diff.left.iter().for_each(|name| _ = self.networks.remove(name));

@@ -18,6 +18,7 @@ pub mod docker_api;
 mod files;
 mod health;
 pub(crate) mod host_ip;
+mod http;
 mod kernel;
 pub(crate) mod local_pin;
 mod logging;
@@ -46,6 +47,7 @@ pub use self::{
         HTTP_STATUSES, HealthTest, Healthcheck, Hook, HttpProbe, MAX_PROBE_ITEMS, MIN_NETWORK_PROBE_INTERVAL,
         NetworkProbe, ProbeProtocol,
     },
+    http::{HTTP_PORT, HTTPS_PORT, RequestBalancing, Route},
     kernel::{BlockIo, Controls, KernelSettings, MemorySwap, Ulimit},
     metrics::{MAX_METRICS, MetricProbe, MetricRef},
     networks::{Connection, DEFAULT_NETWORK, EndpointMode, ExtraHost, HostAddress, Names, NetworkSpec},
@@ -136,6 +138,12 @@ pub struct ServiceSpec {
     /// reason as `log_limits`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unlimited_pids: bool,
+    /// `x-balance: requests`. `None`: the kernel balances connections.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub balance: Option<RequestBalancing>,
+    /// `x-route`. Changing them replaces no task.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub routes: Vec<Route>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -580,6 +588,8 @@ impl ServiceSpec {
             expose: BTreeSet::new(),
             log_limits: LogLimits::default(),
             unlimited_pids: false,
+            balance: None,
+            routes: Vec::new(),
         }
     }
 

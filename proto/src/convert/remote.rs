@@ -12,7 +12,7 @@ use roster_model::{
 use super::{
     ConvertError, address, list, micros, name,
     networks::{addresses, texts, view},
-    port,
+    optional, port,
 };
 use crate::wire;
 
@@ -108,6 +108,7 @@ impl From<RemoteDiff> for wire::Remote {
             forgotten: diff.forgotten.into_iter().map(Into::into).collect(),
             remembered: diff.remembered.into_iter().map(Into::into).collect(),
             replacements: diff.replacements.map(replacements_to_wire),
+            http: diff.http.map(|http| Arc::unwrap_or_clone(http).into()),
         }
     }
 }
@@ -154,6 +155,7 @@ impl TryFrom<wire::Remote> for RemoteDiff {
             version: Version(remote.version),
             forgotten: tasks("forgotten", remote.forgotten)?,
             remembered: tasks("remembered", remote.remembered)?,
+            http: optional("http", remote.http)?.map(Arc::new),
             replacements: remote.replacements.map(replacements_from_wire).transpose()?,
         })
     }

@@ -101,6 +101,8 @@ impl From<ServiceSpec> for wire::ServiceSpec {
                 .collect_map(),
             log_limits: log_limits(spec.log_limits),
             unlimited_pids: spec.unlimited_pids,
+            balance: spec.balance.map(Into::into),
+            routes: spec.routes.into_iter().map(Into::into).collect(),
             expose: spec.expose.iter().map(ToString::to_string).collect(),
         }
     }
@@ -139,6 +141,8 @@ impl TryFrom<wire::ServiceSpec> for ServiceSpec {
                 .collect_map(),
             log_limits: spec.log_limits.map(Into::into).unwrap_or_default(),
             unlimited_pids: spec.unlimited_pids,
+            balance: optional("balance", spec.balance)?,
+            routes: list("routes", spec.routes)?,
             expose: exposed_ports("expose", &spec.expose)?,
         })
     }

@@ -35,14 +35,15 @@ const LAYERS: &[(&str, &str)] = &[
     ("shim", "model runtime"),
     ("probe", "model"),
     ("sync", "archive"),
-    ("agent-network", "model runtime"),
+    ("proxy", ""),
+    ("agent-network", "model runtime proxy"),
     ("agent-image", "model proto tls archive dockerfile"),
     ("agent-containers", "model proto archive project-files runtime shim sync agent-network agent-image"),
     ("agent-builder", "model proto archive dockerfile shim agent-network agent-image agent-containers"),
     (
         "agent",
         "model proto tls discovery archive runtime shim probe sync agent-network agent-image agent-containers \
-         agent-builder project-files",
+         agent-builder project-files proxy",
     ),
     ("test-dependencies", ""),
     ("tests", ""),

@@ -206,6 +206,8 @@ fn once(of: &ServiceSpec, request: wire::RunRequest) -> Result<ServiceSpec, Stat
         endpoint_mode: EndpointMode::default(),
         placement: Placement { constraints: of.placement.constraints.clone(), ..Placement::default() },
         affinity: false,
+        balance: None,
+        routes: Vec::new(),
         autoscale: None,
         metrics: BTreeMap::new(),
         job: false,

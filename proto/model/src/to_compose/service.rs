@@ -9,7 +9,8 @@ use super::{
 };
 use crate::spec::{
     Autoscale, Dependency, EndpointMode, FailureAction, LogLimits, MetricProbe, Mode, Overlap, Placement,
-    RestartCondition, RestartPolicy, Schedule, ServiceSpec, Thousandths, UpdateOrder, UpdatePolicy, WHOLE,
+    RequestBalancing, RestartCondition, RestartPolicy, Route, Schedule, ServiceSpec, Thousandths, UpdateOrder,
+    UpdatePolicy, WHOLE,
 };
 
 pub(super) fn map(spec: &ServiceSpec) -> Mapping {
@@ -37,6 +38,8 @@ pub(super) fn map(spec: &ServiceSpec) -> Mapping {
         expose,
         log_limits,
         unlimited_pids,
+        balance,
+        routes,
     } = spec;
     let mut out = Mapping::default();
     container::put(&mut out, task, Pins { by_source: pins, by_target: volume_pins });
@@ -60,6 +63,8 @@ pub(super) fn map(spec: &ServiceSpec) -> Mapping {
     out.put_map("deploy.labels", labels);
     out.put("deploy.endpoint_mode", (*endpoint_mode == EndpointMode::Replicas).then_some("dnsrr"));
     out.put("x-affinity", affinity.then_some("client"));
+    out.put("x-balance", balance.as_ref().map(balance_entry));
+    out.put("x-route", Entry::list(routes.iter().map(route_entry)));
     out.put("x-canary", (*canary > 0).then_some(*canary));
     out.put("x-autoscale", autoscale.as_ref().map(autoscale_entry));
     for (name, MetricProbe { command, interval, timeout }) in metrics {
@@ -81,6 +86,31 @@ pub(super) fn map(spec: &ServiceSpec) -> Mapping {
         out.put_field(key, text);
     }
     out
+}
+
+fn balance_entry(RequestBalancing { ports }: &RequestBalancing) -> Entry {
+    if ports.is_empty() {
+        return Entry::new("requests", "requests");
+    }
+    let list = ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
+    Entry::new(json!({"mode": "requests", "ports": ports}), format!("requests on port {list}"))
+}
+
+fn route_entry(route: &Route) -> Entry {
+    let url = route.to_string();
+    if route.port.is_none() && route.certificate.is_none() {
+        return Entry::new(url.clone(), url);
+    }
+    let (mut document, mut text) = (json!({"url": url}), url);
+    if let Some(port) = route.port {
+        document["port"] = json!(port);
+        text += &format!(" to port {port}");
+    }
+    if let Some(secret) = &route.certificate {
+        document["certificate"] = json!(secret);
+        text += &format!(" with the certificate {secret}");
+    }
+    Entry::new(document, text)
 }
 
 fn put_mode(out: &mut Mapping, mode: Mode, job: bool) {

@@ -65,6 +65,14 @@ pub(super) fn full_spec() -> ServiceSpec {
         expose: Default::default(),
         log_limits: roster_model::spec::LogLimits { max_size: 1 << 20, max_files: 5, journald: true },
         unlimited_pids: true,
+        balance: Some(RequestBalancing { ports: [8000].into() }),
+        routes: vec![Route {
+            https: true,
+            host: "shop.example".into(),
+            path: "/api".into(),
+            port: Some(8000),
+            certificate: Some("shop_tls".parse().unwrap()),
+        }],
         mode: Mode::Replicated { replicas: 3 },
         restart: RestartPolicy {
             condition: RestartCondition::OnFailure,

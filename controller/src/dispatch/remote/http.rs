@@ -1,0 +1,24 @@
+//! Derives the configuration of the nodes' HTTP proxies from the cluster state.
+
+use roster_controller_core::state::{ClusterState, Service};
+use roster_model::{
+    collect::CollectBTree,
+    remote::{HttpRouting, HttpService},
+};
+
+pub(super) fn routing(state: &ClusterState) -> HttpRouting {
+    let services = state.services.values().filter(|service| service.spec.uses_proxy());
+    let services = services.map(|service| (service.id.clone(), http_service(state, service))).collect_map();
+    HttpRouting { services, ..HttpRouting::default() }
+}
+
+fn http_service(state: &ClusterState, service: &Service) -> HttpService {
+    let spec = &service.spec;
+    let (balance, routes) = (spec.balance.clone(), spec.routes.clone());
+    let mut http = HttpService { balance, routes, affinity: spec.affinity, ..HttpService::default() };
+    if spec.routes.iter().any(|route| route.port.is_none()) {
+        let tasks = state.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
+        http.detected_ports = tasks.filter_map(|task| Some((task.id.clone(), state.route_port(task)?))).collect_map();
+    }
+    http
+}

@@ -1,0 +1,52 @@
+//! `x-balance` and `x-route`: the traffic of a service that passes through the nodes' HTTP proxies.
+
+use std::{collections::BTreeSet, fmt};
+
+use serde::{Deserialize, Serialize};
+
+use super::ServiceSpec;
+use crate::id::FileName;
+
+/// The host ports on which every node serves routes.
+pub const HTTP_PORT: u16 = 80;
+pub const HTTPS_PORT: u16 = 443;
+
+/// `x-balance: requests`: each HTTP request is load-balanced, instead of each connection.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestBalancing {
+    /// The container ports that speak HTTP. Empty: all TCP ports.
+    pub ports: BTreeSet<u16>,
+}
+
+/// One URL of `x-route`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Route {
+    /// Port 80 then redirects to port 443.
+    pub https: bool,
+    /// In lower case, without a final dot.
+    pub host: String,
+    /// A prefix of whole segments, without a final slash. Empty: all paths.
+    pub path: String,
+    /// The container port. `None`: the one on which each replica is found to listen.
+    pub port: Option<u16>,
+    /// The secret with the certificate chain and its key, in PEM. `None`: the cluster orders a certificate.
+    pub certificate: Option<FileName>,
+}
+
+impl RequestBalancing {
+    pub fn covers(&self, port: u16) -> bool {
+        self.ports.is_empty() || self.ports.contains(&port)
+    }
+}
+
+impl fmt::Display for Route {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}{}", if self.https { "https" } else { "http" }, self.host, self.path)
+    }
+}
+
+impl ServiceSpec {
+    pub fn uses_proxy(&self) -> bool {
+        self.balance.is_some() || !self.routes.is_empty()
+    }
+}
