@@ -213,6 +213,11 @@ pub(super) const AUTOSCALE: Section = Section {
 pub(super) const METRIC: Section =
     Section { name: "a metric", path: "`x-metrics`", known: &["command", "interval", "timeout"], later: &[] };
 
+pub(super) const BALANCE: Section = Section { name: "`x-balance`", path: "", known: &["mode", "ports"], later: &[] };
+
+pub(super) const ROUTE: Section =
+    Section { name: "a route", path: "", known: &["url", "port", "certificate"], later: &[] };
+
 pub(super) const PLACEMENT: Section = Section {
     name: "`placement`",
     path: "`deploy.placement`",
@@ -454,6 +459,8 @@ mod tests {
             &DEPLOY,
             &AUTOSCALE,
             &METRIC,
+            &BALANCE,
+            &ROUTE,
             &RESOURCES,
             &LIMITS,
             &RESERVATIONS,

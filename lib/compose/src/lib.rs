@@ -50,6 +50,7 @@ mod files;
 mod gpus;
 mod health;
 mod hooks;
+mod http;
 mod ignored_keys;
 mod interpolate;
 mod json;
@@ -311,7 +312,8 @@ fn read(given: Given, options: &Options, diagnostics: &mut Diagnostics) -> Optio
 
 fn stack(model: &Model, options: &Options, diagnostics: &mut Diagnostics) -> Option<(StackSpec, Images)> {
     let mut context = Context { source: &model.sources, diagnostics };
-    let (mut services, mut images) = services(&mut context, model, options)?;
+    let mut http_spans = BTreeMap::new();
+    let (mut services, mut images) = services(&mut context, model, options, &mut http_spans)?;
     let name = model.name.clone()?;
     for (service, recipe) in &mut images.builds {
         let Some(spec) = services.get_mut(service) else { continue };
@@ -324,6 +326,7 @@ fn stack(model: &Model, options: &Options, diagnostics: &mut Diagnostics) -> Opt
     let networks = networks::resolve(&mut context, &model.root, &name, &mut services);
     let volumes = volumes::resolve(&mut context, &model.root, &name, &mut services);
     let files = secrets::resolve(&mut context, &model.root, &name, &mut services, &mut images.builds);
+    http::check(&mut context, &services, &http_spans);
     build::check(&mut context, &model.root, &services, &model.left_out, &mut images.builds);
     let disabled = profiles::disabled(&mut context, &model.root, &model.left_out);
     let disabled_services = disabled.into_iter().filter(|name| !services.contains_key(name)).collect();
@@ -381,6 +384,7 @@ fn services(
     context: &mut Context<'_>,
     Model { root, left_out, directory, .. }: &Model,
     options: &Options,
+    http_spans: &mut BTreeMap<ServiceName, http::Spans>,
 ) -> Option<(BTreeMap<ServiceName, roster_model::spec::ServiceSpec>, Images)> {
     let fields = context.fields(root, &keys::ROOT)?;
     if let Some(entry) = fields.entry("version") {
@@ -423,6 +427,7 @@ fn services(
             if let Ok(name) = name {
                 spans.extend(service.shares.map(|span| (name.clone(), span)));
                 waits.insert(name.clone(), service.waits);
+                http_spans.insert(name.clone(), service.http);
                 images.builds.extend(service.build.map(|recipe| (name.clone(), recipe)));
                 images.settled.extend((service.pull_policy == PullPolicy::Missing).then(|| name.clone()));
                 images.always_pulled.extend((service.pull_policy == PullPolicy::Always).then(|| name.clone()));

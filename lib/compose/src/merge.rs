@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 
 use super::{
+    http,
     problem::{Diagnostics, Span, quoted},
     sources::Sources,
     yaml::{Entry, Mark, Node, Value},
@@ -37,6 +38,8 @@ enum Rule {
     Short(&'static str),
     /// A mapping that is merged only if both have the same driver, and replaced otherwise.
     Driver,
+    /// A value with several forms. Another form replaces it, and a list is like `List`.
+    Forms(Key),
 }
 
 fn rule(path: &[&str]) -> Rule {
@@ -70,6 +73,7 @@ fn service_rule(path: &[&str]) -> Rule {
         ["extra_hosts"] | ["build", "extra_hosts"] => Rule::Hosts,
         ["build"] => Rule::Short("context"),
         ["logging"] => Rule::Driver,
+        [http::BALANCE_KEY | http::ROUTE_KEY] => Rule::Forms(|node| http::url(node).map(str::to_owned)),
         _ => Rule::Kind,
     }
 }
@@ -168,7 +172,7 @@ impl Merger<'_> {
             (Rule::Names(details), Value::Sequence(a), Value::Mapping(b)) if all_texts(&a) => {
                 self.mapping(names(a, details), b)
             }
-            (Rule::List(key), Value::Sequence(a), Value::Sequence(b)) => list(a, b, key),
+            (Rule::List(key) | Rule::Forms(key), Value::Sequence(a), Value::Sequence(b)) => list(a, b, key),
             (Rule::OneOrMore(key), a, b) => list(one_or_more(a, span), one_or_more(b, over.span), key),
             (Rule::Parts(key), Value::Sequence(a), Value::Sequence(b)) => self.parts(a, b, key),
             (
@@ -180,7 +184,7 @@ impl Merger<'_> {
             (Rule::Driver, Value::Mapping(a), Value::Mapping(b)) if !same_driver(&a, &b) => Value::Mapping(b),
             (_, Value::Mapping(a), Value::Mapping(b)) => self.mapping(a, b),
             (_, Value::Sequence(a), Value::Sequence(b)) => Value::Sequence([a, b].concat()),
-            (_, Value::Scalar { .. }, value) => return Node::new(over.span, value),
+            (_, Value::Scalar { .. }, value) | (Rule::Forms(_), _, value) => return Node::new(over.span, value),
             (_, a, b) => {
                 let (base, over) = (Node::new(span, a), Node::new(over.span, b));
                 self.report_type_mismatch(&base, &over);

@@ -19,7 +19,7 @@ use roster_model::{
 use crate::{
     Builds, build,
     context::{Context, Fields, clean},
-    files,
+    files, http,
     keys::{FILE, FILE_MOUNT},
     problem::{Span, quoted},
     typos::nearest,
@@ -149,7 +149,7 @@ fn target(context: &mut Context<'_>, kind: FileKind, node: &Node) -> Option<Path
     Some(path)
 }
 
-/// Returns the secrets and configs in use, and replaces the keys in the services' mounts with their cluster-wide names.
+/// Returns the secrets and configs in use, and replaces their keys in mounts and routes with cluster-wide names.
 pub(super) fn resolve(
     context: &mut Context<'_>,
     root: &Node,
@@ -161,11 +161,13 @@ pub(super) fn resolve(
     let declared = declared.into_iter().collect_map();
     let mut used = BTreeMap::new();
     for (service, spec) in &mut *services {
-        for mount in &mut spec.task.files {
-            let (kind, name) = (mount.file.kind, mount.file.name.as_str().to_owned());
+        let mounted = spec.task.files.iter_mut().map(|mount| (mount.file.kind, &mut mount.file.name));
+        let certificates =
+            spec.routes.iter_mut().filter_map(|route| Some((FileKind::Secret, route.certificate.as_mut()?)));
+        for (kind, name) in mounted.chain(certificates) {
             match declared[&kind].get(name.as_str()) {
                 Some(Some(found)) => {
-                    mount.file = found.id.clone();
+                    name.clone_from(&found.id.name);
                     let first: &&Declared<'_> = used.entry(found.id.clone()).or_insert(found);
                     if first.span != found.span && !matches!(found.from, From::Outside) {
                         let message =
@@ -180,8 +182,8 @@ pub(super) fn resolve(
                 // Its declaration is invalid and has been reported.
                 Some(None) => {}
                 None => {
-                    let span = place(root, service.as_str(), key(kind), &name).unwrap_or(root.span);
-                    undeclared(context, span, &mount.file, declared[&kind].keys());
+                    let span = place(root, service.as_str(), key(kind), name.as_str()).unwrap_or(root.span);
+                    undeclared(context, span, &FileId { kind, name: name.clone() }, declared[&kind].keys());
                 }
             }
         }
@@ -260,10 +262,16 @@ fn undeclared<'k>(context: &mut Context<'_>, span: Span, file: &FileId, known: i
 /// The location at which a service refers to the secret or config.
 fn place(root: &Node, service: &str, top: &str, name: &str) -> Option<Span> {
     let service = &root.entry("services")?.value.entry(service)?.value;
-    let Value::Sequence(items) = &service.entry(top)?.value.value else { return None };
     let is_name = |node: &Node| matches!(&node.value, Value::Scalar { text, .. } if text == name);
     let names = |item: &&Node| is_name(item) || item.entry("source").is_some_and(|source| is_name(&source.value));
-    items.iter().find(names).map(|item| item.span)
+    if let Some(Value::Sequence(items)) = service.entry(top).map(|entry| &entry.value.value)
+        && let Some(item) = items.iter().find(names)
+    {
+        return Some(item.span);
+    }
+    let routes = http::route_items(&service.entry(http::ROUTE_KEY)?.value);
+    let mut certificates = routes.into_iter().filter_map(|route| route.entry("certificate"));
+    certificates.find(|entry| is_name(&entry.value)).map(|entry| entry.value.span)
 }
 
 /// An entry of the top-level section.

@@ -8,7 +8,7 @@ use roster_model::{
 use crate::{
     MAX_REPLICAS, autoscale, build,
     context::{Context, Fields},
-    depends, deploy, docker_api, environment, health, hooks,
+    depends, deploy, docker_api, environment, health, hooks, http,
     ignored_keys::{self, PullPolicy},
     json, kernel,
     keys::SERVICE,
@@ -27,8 +27,17 @@ const AFFINITY: &str = "x-affinity";
 const CANARY: &str = "x-canary";
 const DOCKER_API: &str = roster_model::spec::docker_api::KEY;
 /// The extension keys that Roster itself reads.
-const OWN: [&str; 7] =
-    [SINGLETON, health::READINESS_KEY, AFFINITY, CANARY, autoscale::KEY, metrics::KEY, schedule::KEY];
+const OWN: [&str; 9] = [
+    SINGLETON,
+    health::READINESS_KEY,
+    AFFINITY,
+    CANARY,
+    autoscale::KEY,
+    metrics::KEY,
+    schedule::KEY,
+    http::BALANCE_KEY,
+    http::ROUTE_KEY,
+];
 
 pub(super) struct Service {
     pub(super) spec: ServiceSpec,
@@ -37,6 +46,7 @@ pub(super) struct Service {
     pub(super) shares: Option<Span>,
     /// The location of each dependency.
     pub(super) waits: depends::Spans,
+    pub(super) http: http::Spans,
     /// How to build the image before deploying. Without `image`, the image has no name yet.
     pub(super) build: Option<super::build_spec::BuildSpec>,
     pub(super) pull_policy: PullPolicy,
@@ -127,7 +137,11 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
     };
     let depends = depends::read(context, &fields, task.shares_with());
     let metrics = metrics::read(context, &fields);
-    let is_read = |key: &str| if key == metrics::KEY { !metrics.is_empty() } else { OWN.contains(&key) };
+    let http = http::read(context, &fields);
+    let is_read = |key: &str| match key {
+        metrics::KEY => !metrics.is_empty(),
+        _ => OWN.contains(&key) && !http.ignored.contains(&key),
+    };
     let spec = ServiceSpec {
         endpoint_mode: EndpointMode::default(),
         affinity: affinity(context, &fields),
@@ -143,8 +157,8 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
         expose: Default::default(),
         log_limits: super::logging::limits(context, &fields),
         unlimited_pids,
-        balance: None,
-        routes: Vec::new(),
+        balance: http.balance,
+        routes: http.routes,
         mode,
         restart: deploy.restart,
         update: deploy.update,
@@ -161,6 +175,7 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
         ports,
         shares: rights::sharing_span(&fields),
         waits: depends.spans,
+        http: http.spans,
         build,
         pull_policy,
         binds,

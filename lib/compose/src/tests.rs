@@ -14,6 +14,7 @@ use super::*;
 mod autoscale;
 mod builds;
 mod health;
+mod http;
 mod placement;
 mod printed;
 mod real_world;

@@ -60,7 +60,7 @@ pub fn file<'a>(
     own_networks: &BTreeMap<NetworkName, NetworkSpec>,
 ) -> Value {
     let (mut entries, mut networks) = (Map::new(), Map::new());
-    let mut files: BTreeMap<&str, BTreeSet<&FileName>> = BTreeMap::new();
+    let mut files: BTreeMap<&str, BTreeSet<FileName>> = BTreeMap::new();
     let mut declared = Map::new();
     for (name, spec) in services {
         let entry = service::map(spec).document;
@@ -76,8 +76,8 @@ pub fn file<'a>(
             );
             networks.insert(name.to_owned(), declared);
         }
-        for mount in &spec.task.files {
-            files.entry(mounts::key(mount.file.kind)).or_default().insert(&mount.file.name);
+        for file in spec.used_files() {
+            files.entry(mounts::key(file.kind)).or_default().insert(file.name);
         }
         for name in spec.task.volumes() {
             let view = volumes.iter().find(|view| name.matches(&view.name));

@@ -1,10 +1,12 @@
 //! `x-balance` and `x-route`: the traffic of a service that passes through the nodes' HTTP proxies.
 
+mod validation;
+
 use std::{collections::BTreeSet, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use super::ServiceSpec;
+use super::{FileId, FileKind, ServiceSpec};
 use crate::id::FileName;
 
 /// The host ports on which every node serves routes.
@@ -46,6 +48,13 @@ impl fmt::Display for Route {
 }
 
 impl ServiceSpec {
+    /// The secrets and configs that it mounts, and the certificates of its routes. May repeat one.
+    pub fn used_files(&self) -> impl Iterator<Item = FileId> {
+        let certificates = self.routes.iter().filter_map(|route| route.certificate.clone());
+        let certificates = certificates.map(|name| FileId { kind: FileKind::Secret, name });
+        self.task.files.iter().map(|mount| mount.file.clone()).chain(certificates)
+    }
+
     pub fn uses_proxy(&self) -> bool {
         self.balance.is_some() || !self.routes.is_empty()
     }

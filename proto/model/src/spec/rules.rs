@@ -104,7 +104,7 @@ impl RuleError {
 }
 
 /// Truncates and quotes user input for an error message.
-fn shown(text: &str) -> String {
+pub(super) fn shown(text: &str) -> String {
     format!("{:?}", text.chars().take(60).collect::<String>())
 }
 
