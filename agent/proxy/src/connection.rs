@@ -1,0 +1,170 @@
+//! Serves one client's connection, and decides when it ends.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    pin::{Pin, pin},
+    sync::Arc,
+};
+
+use http::Version;
+use hyper::service::service_fn;
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo},
+    server::conn::auto,
+};
+use socket2::Socket;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+    time::{Instant, sleep_until, timeout},
+};
+
+use crate::{
+    client::{Client, Slot},
+    control::Role,
+    forward::{self, Entry, Session},
+    limits::{
+        BUFFER_BYTES, CLIENT_CONNECTION_WINDOW, DRAIN_IDLE_TIMEOUT, HEADER_TIMEOUT, LINGER_TIMEOUT, MAX_CLIENT_STREAMS,
+        MAX_HEADER_BYTES, STREAM_WINDOW, TLS_HANDSHAKE_TIMEOUT,
+    },
+    state::State,
+};
+
+pub(crate) struct Accepted {
+    pub(crate) socket: Socket,
+    pub(crate) address: IpAddr,
+    pub(crate) role: Role,
+    pub(crate) worker: usize,
+    pub(crate) slot: Slot,
+}
+
+/// An error of the connection only ends it: the client has caused it, or sees it.
+pub(crate) async fn serve(state: Arc<State>, accepted: Accepted) {
+    let Accepted { socket, address, role, worker, slot } = accepted;
+    let entry = match role {
+        Role::Http => Entry::Http,
+        Role::Https => Entry::Https,
+        Role::Redirect => {
+            let Ok(destination) = original_destination(&socket, address) else { return };
+            let Some(pool) = state.routing.borrow().pool_for(destination).cloned() else { return };
+            Entry::Redirected { pool, destination }
+        }
+        Role::Unknown => return,
+    };
+    let Ok(stream) = TcpStream::from_std(socket.into()) else { return };
+    let (client, socket) = Client::new(stream, address, slot);
+    let session = Arc::new(Session { state, client, entry, worker });
+    // The futures are boxed, so that a connection does not take the memory of both kinds.
+    if role != Role::Https {
+        serve_http(session, socket).await;
+    } else if let Ok(Ok(stream)) =
+        Box::pin(timeout(TLS_HANDSHAKE_TIMEOUT, session.state.tls.acceptor.accept(socket))).await
+    {
+        serve_http(session, Box::new(stream)).await;
+    }
+}
+
+fn original_destination(socket: &Socket, client: IpAddr) -> io::Result<SocketAddr> {
+    let original = if client.is_ipv4() { socket.original_dst_v4() } else { socket.original_dst_v6() };
+    // The kernel has not translated a connection that it does not track.
+    let address = original.or_else(|_| socket.local_addr())?.as_socket().ok_or(io::ErrorKind::InvalidData)?;
+    Ok(SocketAddr::new(address.ip().to_canonical(), address.port()))
+}
+
+fn serve_http(
+    session: Arc<Session>,
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+) -> Pin<Box<impl Future<Output = ()>>> {
+    Box::pin(async move {
+        // Over TLS, hyper detects a disconnect, because that arrives as data.
+        let allows_half_close = !matches!(session.entry, Entry::Https);
+        let builder = builder(allows_half_close);
+        let service = service_fn({
+            let session = session.clone();
+            move |request: http::Request<_>| {
+                let busy = session.client.begin_request(request.version() == Version::HTTP_2);
+                forward::handle(session.clone(), request, busy)
+            }
+        });
+        let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+        let mut disconnected = pin!(async {
+            match allows_half_close {
+                true => session.client.disconnected().await,
+                false => std::future::pending().await,
+            }
+        });
+        tokio::select! {
+            biased;
+            _ = connection.as_mut() => return,
+            () = &mut disconnected => return,
+            () = time_to_close(&session) => {}
+        }
+        connection.as_mut().graceful_shutdown();
+        tokio::select! {
+            biased;
+            _ = connection => {}
+            () = disconnected => {}
+            () = timed_out_after_shutdown(&session.client) => {}
+        }
+    })
+}
+
+fn builder(allows_half_close: bool) -> auto::Builder<TokioExecutor> {
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder
+        .http1()
+        .half_close(allows_half_close)
+        .preserve_header_case(true)
+        .title_case_headers(true)
+        // hyper's timeout would include the idle time between requests.
+        .header_read_timeout(None)
+        // The buffer's size is the limit for the headers.
+        .max_buf_size(MAX_HEADER_BYTES);
+    builder
+        .http2()
+        .max_concurrent_streams(MAX_CLIENT_STREAMS)
+        // A client may cancel all its streams at once, as when their deadline passes.
+        .max_pending_accept_reset_streams(MAX_CLIENT_STREAMS as usize)
+        .max_header_list_size(MAX_HEADER_BYTES as u32)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CLIENT_CONNECTION_WINDOW)
+        .max_send_buf_size(BUFFER_BYTES);
+    builder
+}
+
+/// Resolves when the connection should take no more requests.
+async fn time_to_close(session: &Session) {
+    let mut changes = session.state.routing.subscribe();
+    loop {
+        let now = Instant::now();
+        // A header timeout that starts later is due after this check.
+        let mut next_check = now + HEADER_TIMEOUT;
+        if let Some(deadline) = session.client.deadline() {
+            next_check = next_check.min(deadline);
+        }
+        if let Some(since) = session.closing_since() {
+            // GOAWAY tells an HTTP/2 client which requests were accepted, so there is no race.
+            next_check = next_check.min(if session.client.is_http2() { now } else { since + DRAIN_IDLE_TIMEOUT });
+        }
+        if next_check <= now {
+            return;
+        }
+        tokio::select! {
+            biased;
+            () = sleep_until(next_check) => {}
+            _ = changes.changed() => {}
+            () = session.client.http2_detected.notified() => {}
+        }
+    }
+}
+
+/// Resolves if the client keeps a connection that was shut down: with incomplete headers, or by ignoring GOAWAY.
+async fn timed_out_after_shutdown(client: &Client) {
+    loop {
+        tokio::time::sleep(LINGER_TIMEOUT).await;
+        if client.deadline().is_some_and(|deadline| deadline <= Instant::now()) {
+            return;
+        }
+    }
+}

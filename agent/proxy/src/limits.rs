@@ -1,0 +1,59 @@
+//! The proxy's limits and timeouts. `docs/http.md` states those that users can notice.
+
+use std::time::Duration;
+
+use socket2::TcpKeepalive;
+
+pub(crate) const MAX_WORKERS: usize = 4;
+/// For each listener, so that the public ports cannot starve the services. More connections wait in the backlog.
+pub(crate) const MAX_CONNECTIONS: usize = 30_000;
+/// Requests in flight for one service. More get a 503.
+pub(crate) const MAX_REQUESTS: u64 = 30_000;
+/// Enough for the connections of three listeners, and one to a replica for each.
+pub(crate) const MAX_OPEN_FILES: u64 = 1 << 18;
+
+/// The request line or status line with all headers.
+pub(crate) const MAX_HEADER_BYTES: usize = 64 * 1024;
+/// What is buffered of a body, for each direction of an HTTP/1 connection or an HTTP/2 stream.
+pub(crate) const BUFFER_BYTES: usize = 128 * 1024;
+/// Concurrent streams of a client's HTTP/2 connection.
+pub(crate) const MAX_CLIENT_STREAMS: u32 = 1000;
+/// Concurrent streams of an HTTP/2 connection to a replica, unless it allows fewer. More get another connection.
+pub(crate) const MAX_UPSTREAM_STREAMS: usize = 100;
+pub(crate) const STREAM_WINDOW: u32 = 256 * 1024;
+/// Several times a stream's, so that a few stalled uploads do not block the connection's other streams.
+pub(crate) const CLIENT_CONNECTION_WINDOW: u32 = 16 * STREAM_WINDOW;
+
+pub(crate) const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// From the start of the connection, or from the first byte of a later request, to the end of the headers.
+pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Longer than the pools of nginx, Node.js, Go and cloud load balancers keep a connection, so that they close first.
+pub(crate) const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// How long a client of a route may accept no data.
+pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// How long a closing connection is still read. Unread data would cause a reset, which can destroy the response.
+pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
+/// A client that closes its side this soon after its request, as `nc` does, still waits for the response.
+pub(crate) const HALF_CLOSE_WINDOW: Duration = Duration::from_millis(100);
+/// How long a request's body waits for the replica's `100 Continue`, which some servers never send.
+pub(crate) const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// After this time, another replica is tried. It doubles whenever all have been tried, up to the maximum.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long replicas that refuse connections are tried. That gives the agent time to report a crash.
+pub(crate) const REFUSED_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a request waits for a connection, while its service is held or its replicas do not respond.
+pub(crate) const DISPATCH_TIMEOUT: Duration = Duration::from_secs(60);
+/// Below the keep-alive timeout of common servers (gunicorn's is 2 s), so that none closes while a request is sent.
+pub(crate) const UPSTREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a process that was replaced or is no longer needed finishes its requests.
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an idle HTTP/1 connection that should close is kept for one more request, whose response then ends it.
+/// Closing it at once would fail a request that the client is just sending.
+pub(crate) const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Detects a peer that has vanished within two minutes.
+pub(crate) const TCP_KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(10)).with_retries(6);
