@@ -92,6 +92,12 @@ pub enum Command {
         /// Directory where the agent writes the DNS records
         directory: PathBuf,
     },
+    /// Run the HTTP proxy for x-balance and x-route; the agent starts it automatically
+    #[command(hide = true)]
+    Proxy {
+        /// Directory with the proxy's control socket
+        directory: PathBuf,
+    },
 }
 
 #[derive(Clone, Debug, Args)]

@@ -17,32 +17,41 @@ const MAX_FIRST_REQUEST_AGE: Duration = Duration::from_secs(60);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Waits until the container, which has left load balancing, has no request in flight. Returns the number of requests
-/// that remain at the timeout.
+/// that remain at the timeout. Without a proxy's connection, requests are only inferred, so [`MAX_DRAIN_TIME`] applies too.
 pub(crate) async fn wait_for_requests<R: Runtime>(runtime: &R, task: &TaskId, timeout: Duration) -> u32 {
-    let (began, mut waited, mut in_flight) = (Instant::now(), Duration::ZERO, 0u32);
-    while waited < timeout {
-        waited = began.elapsed();
-        in_flight = match runtime.inbound_connections(task).await {
-            Ok(connections) => connections.iter().map(|connection| u32::from(delays_stop(connection, waited))).sum(),
+    if timeout.is_zero() {
+        return 0;
+    }
+    let began = Instant::now();
+    loop {
+        let waited = began.elapsed();
+        let connections = match runtime.inbound_connections(task).await {
+            Ok(connections) => connections,
             // Usually the container has exited.
             Err(error) => {
                 info!(%task, "cannot wait for requests in flight: {error}");
-                0
+                return 0;
             }
         };
+        let in_flight: u32 = connections.iter().map(|connection| u32::from(delays_stop(connection, waited))).sum();
         if in_flight == 0 {
-            break;
+            return 0;
         }
-        sleep(POLL_INTERVAL.min(timeout.saturating_sub(waited))).await;
+        let has_proxy = connections.iter().any(|connection| connection.is_from_proxy);
+        let timeout = if has_proxy { timeout } else { timeout.min(MAX_DRAIN_TIME) };
+        if waited >= timeout {
+            warn!(%task, in_flight, "requests are still in flight after {timeout:?}; stopping the container anyway");
+            return in_flight;
+        }
+        sleep(POLL_INTERVAL.min(timeout - waited)).await;
     }
-    if in_flight > 0 {
-        warn!(%task, in_flight, "requests are still in flight after {timeout:?}; stopping the container anyway");
-    }
-    in_flight
 }
 
 fn delays_stop(connection: &InboundConnection, waited: Duration) -> bool {
     let InboundConnection { awaits_response, has_responded, is_sending, request_age, .. } = *connection;
+    if connection.is_from_proxy {
+        return true;
+    }
     if !has_responded && connection.is_half_closed {
         return request_age < MAX_DRAIN_TIME;
     }
@@ -67,6 +76,23 @@ mod tests {
         let connection = InboundConnection { is_half_closed: true, request_age: waited, ..Default::default() };
         assert!(delays_stop(&connection, waited));
         assert!(!delays_stop(&InboundConnection { has_responded: true, ..connection }, waited));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_proxys_connection_delays_a_stop_for_the_whole_grace_period() {
+        for (is_from_proxy, expected) in [(true, 60), (false, MAX_DRAIN_TIME.as_secs())] {
+            let (runtime, began) = (MemoryRuntime::default(), Instant::now());
+            let is_sending = !is_from_proxy;
+            runtime.set_connections(&[InboundConnection {
+                is_from_proxy,
+                is_sending,
+                has_responded: true,
+                request_age: Duration::from_secs(100),
+                ..Default::default()
+            }]);
+            let unfinished = wait_for_requests(&runtime, &id("a"), Duration::from_secs(60)).await;
+            assert_eq!((began.elapsed().as_secs(), unfinished), (expected, 1));
+        }
     }
 
     #[tokio::test(start_paused = true)]

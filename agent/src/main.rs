@@ -101,6 +101,9 @@ fn main() -> ExitCode {
     // SAFETY: the arguments are plain integers, and there is no other thread yet.
     unsafe { nix::libc::mallopt(nix::libc::M_ARENA_MAX, 1) };
     let cli = Cli::try_parse().inspect_err(record_invalid_setting).unwrap_or_else(|error| error.exit());
+    if let Some(Command::Proxy { directory }) = &cli.command {
+        return run_proxy(directory);
+    }
     let (is_daemon, run_dir) = (cli.command.is_none(), cli.flags.run_dir.clone());
     if let Err(problem) = telemetry::init(&cli.flags.log, cli.flags.log_format) {
         let reason = format!("--log {:?}: {problem}", cli.flags.log);
@@ -130,6 +133,17 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(problem) => {
             error!("{}", Chain(&*problem));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// The proxy drops its privileges before it starts any thread, so it has a runtime of its own.
+fn run_proxy(directory: &Path) -> ExitCode {
+    match roster_proxy::serve(directory) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("roster-proxy: {}", Chain(&error));
             ExitCode::FAILURE
         }
     }
@@ -168,6 +182,7 @@ async fn begin(cli: Cli) -> Result<(), Failure> {
             let Err(error) = dns::serve(&directory).await;
             Err(error.into())
         }
+        Some(Command::Proxy { .. }) => unreachable!("main runs the proxy"),
     }
 }
 
@@ -307,6 +322,7 @@ impl Host {
                 advertise: flags.advertise,
                 fast_path: flags.fast_path,
                 name_server: vec![std::env::current_exe()?.into(), "names".into()],
+                proxy: vec![std::env::current_exe()?.into(), "proxy".into()],
             })
             .await?,
         );

@@ -589,7 +589,8 @@ impl Runtime for LinuxRuntime {
 
     async fn inbound_connections(&self, task: &TaskId) -> io::Result<Vec<InboundConnection>> {
         let (containers, task) = (self.containers.clone(), task.clone());
-        blocking(move || containers.inbound_connections(&task)).await
+        let proxies = self.network.proxy_clients(&task).await;
+        blocking(move || containers.inbound_connections(&task, &proxies)).await
     }
 
     async fn run_hook(&self, task: &TaskId, hook: &Hook) -> Result<Probed, RuntimeError> {

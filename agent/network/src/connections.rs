@@ -2,9 +2,16 @@
 //!
 //! No packet is inspected, so this works with the fast path, and for requests that began before the first call.
 
-use std::{cmp::Ordering, collections::BTreeSet, io, time::Duration};
+use std::{
+    cmp::Ordering,
+    collections::BTreeSet,
+    io,
+    net::{IpAddr, Ipv4Addr},
+    time::Duration,
+};
 
 use nix::libc::{AF_INET, AF_INET6};
+use roster_model::spec::RequestBalancing;
 
 use crate::sock_diag::{self, TCP_CLOSE_WAIT, TCP_ESTABLISHED, TCP_FIN_WAIT1, TCP_LISTEN, TcpInfo};
 
@@ -31,10 +38,25 @@ pub struct InboundConnection {
     /// The socket's cookie, which identifies it among those of its network namespace.
     pub id: u64,
     pub bytes_received: u64,
+    /// An HTTP proxy holds it open. Once the replica has left load balancing, that means a request in flight.
+    pub is_from_proxy: bool,
+}
+
+/// The connections that the hosts' HTTP proxies make to one container. The default matches none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProxyClients {
+    pub(crate) addresses: BTreeSet<Ipv4Addr>,
+    pub(crate) ports: RequestBalancing,
+}
+
+impl ProxyClients {
+    fn contains(&self, peer: IpAddr, port: u16) -> bool {
+        matches!(peer.to_canonical(), IpAddr::V4(peer) if self.addresses.contains(&peer)) && self.ports.covers(port)
+    }
 }
 
 /// The connections to the listening ports of the calling thread's network namespace.
-pub fn inbound_connections() -> io::Result<Vec<InboundConnection>> {
+pub fn inbound_connections(proxies: &ProxyClients) -> io::Result<Vec<InboundConnection>> {
     let mut connections = Vec::new();
     for family in [AF_INET, AF_INET6] {
         let mut ports = BTreeSet::new();
@@ -62,6 +84,8 @@ pub fn inbound_connections() -> io::Result<Vec<InboundConnection>> {
                     request_age: info.since_data_received,
                     id: socket.cookie,
                     bytes_received: info.bytes_received,
+                    is_from_proxy: socket.state == TCP_ESTABLISHED
+                        && proxies.contains(socket.peer.ip(), socket.local.port()),
                 });
             }
         })?;

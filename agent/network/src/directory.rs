@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
+    net::{IpAddr, Ipv4Addr},
     sync::Arc,
 };
 
@@ -12,7 +12,9 @@ use roster_model::{
     id::{NetworkName, NodeId, ServiceId, TaskId},
     network::{NetworkSettings, NetworkView},
     remote::TunnelKey,
+    spec::{RequestBalancing, Route},
 };
+use roster_proxy::Pool;
 
 use crate::dns::{Entry, Zone};
 
@@ -24,6 +26,24 @@ pub struct Directory {
     /// The services whose new connections wait until a replica is ready.
     pub held: BTreeSet<ServiceId>,
     pub remote_hosts: RemoteHosts,
+    pub http: HttpExposure,
+}
+
+/// A published TCP port, with the host's address to which it is bound.
+pub(crate) type HostPort = (Option<IpAddr>, u16);
+
+/// The traffic that passes through the HTTP proxy.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HttpExposure {
+    /// The services with `x-balance`.
+    pub balanced: BTreeMap<ServiceId, RequestBalancing>,
+    /// Their published ports.
+    pub ports: BTreeMap<HostPort, Pool>,
+    pub routes: Vec<(Route, Pool)>,
+    /// The ports on which this host's tasks get requests from proxies, even if they have left load balancing.
+    pub tasks: BTreeMap<TaskId, RequestBalancing>,
+    pub challenges: BTreeMap<String, String>,
+    pub trusted_proxies: Vec<String>,
 }
 
 /// The other hosts, and the routes to their containers.

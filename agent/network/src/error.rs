@@ -68,6 +68,8 @@ pub enum NetworkError {
     #[error("cannot load the nftables rules of table {table}: {source}")]
     Rules { table: String, source: NftError },
     #[error(transparent)]
+    Proxy(#[from] roster_proxy::ProxyError),
+    #[error(transparent)]
     Delay(#[from] DelayError),
     #[error("{0}")]
     Several(Errors),

@@ -71,16 +71,26 @@ impl Network {
 
     /// Publishes the ports without their unresponsive backends, and returns those.
     pub(crate) async fn publish_responsive(&self, ports: &[Publication]) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
-        let (ports, removed) = backends::filter_ports(ports, &self.router.unresponsive_addresses().await);
+        let (mut ports, removed) = backends::filter_ports(ports, &self.router.unresponsive_addresses().await);
+        let redirects = self.router.redirects().await;
+        if !redirects.ports.is_empty() {
+            redirects.forward(ports.to_mut());
+        }
         self.firewall.publish(&ports).await.map(|()| removed)
     }
 
-    /// Changes the rules before it deletes pending connections, so that those cannot get the same backend again.
-    async fn update_backends(&self) -> Result<(), NetworkError> {
-        let mut removed = self.router.update_backends().await?;
-        if let Some(ports) = &*self.ports.lock().await {
-            removed.extend(self.publish_responsive(ports).await?);
+    /// [`Self::publish_responsive`] for the last published ports.
+    pub(crate) async fn publish_again(&self) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
+        match &*self.ports.lock().await {
+            Some(ports) => self.publish_responsive(ports).await,
+            None => Ok(BTreeSet::new()),
         }
+    }
+
+    /// Changes the rules before it deletes pending connections, so that those cannot get the same backend again.
+    pub(crate) async fn update_backends(&self) -> Result<(), NetworkError> {
+        let mut removed = self.router.update_backends().await?;
+        removed.extend(self.publish_again().await?);
         if removed.is_empty() {
             return Ok(());
         }

@@ -8,7 +8,8 @@
 //!   to other hosts, and the eBPF fast path. A [`Directory`] tells it the containers and each service's backends.
 //!
 //! [`dns`] is the embedded DNS server, `relay` serves published ports over IPv6, and `faults` injects faults.
-//! `failover` moves clients away from unresponsive hosts and removed containers.
+//! `failover` moves clients away from unresponsive hosts and removed containers. `http` sends the traffic of `x-balance`
+//! and `x-route` through the HTTP proxy.
 //!
 //! The kernel is the source of truth: a task's namespace is a bind mount under `run_dir/netns` named after the task,
 //! the name of its host-side veth is derived from the task ID, and its IP address is encoded in that veth's MAC address
@@ -36,6 +37,7 @@ mod firewall;
 pub mod host;
 mod host_firewall;
 mod host_routes;
+mod http;
 mod ifname;
 mod ipam;
 mod ipv6;
@@ -45,6 +47,7 @@ mod netfilter;
 mod netlink;
 mod netns;
 mod nft;
+mod proxy;
 mod refusals;
 mod relay;
 mod repair;
@@ -81,8 +84,8 @@ use self::{
     router::Router,
 };
 pub use self::{
-    connections::{InboundConnection, inbound_connections},
-    directory::{Directory, Host, RemoteHosts, Replica},
+    connections::{InboundConnection, ProxyClients, inbound_connections},
+    directory::{Directory, Host, HttpExposure, RemoteHosts, Replica},
     endpoints::{HostsEntries, NetworkEndpoint, endpoints, shared_names},
     error::{Errors, MAX_BRIDGE_PORTS, NetworkError},
     faults::Faults,
@@ -125,6 +128,8 @@ pub struct NetworkConfig {
     /// The command that calls [`dns::serve`]. The server's directory is appended as an argument and is also its
     /// working directory.
     pub name_server: Vec<OsString>,
+    /// The command that calls [`roster_proxy::serve`], to which its directory is appended.
+    pub proxy: Vec<OsString>,
 }
 
 impl NetworkConfig {
@@ -234,7 +239,12 @@ impl Network {
 
     /// Sets the DNS records, virtual addresses and routes that containers on networks see.
     pub async fn apply_directory(&self, directory: &Directory) -> Result<(), NetworkError> {
-        self.router.apply_directory(directory).await
+        // A published port must lead to its replicas again before the proxy stops taking its connections.
+        let released = match self.router.release_ports(&directory.http).await {
+            true => self.publish_again().await.map(drop),
+            false => Ok(()),
+        };
+        self.router.apply_directory(directory).await.and(released)
     }
 
     /// Publishes exactly these ports on the host.

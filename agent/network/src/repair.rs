@@ -6,7 +6,7 @@
 
 mod recurring;
 
-use std::{convert::Infallible, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, time::Duration};
 
 use roster_util::error::Chain;
 use tokio::{
@@ -43,6 +43,7 @@ impl Network {
         tokio::select! {
             never = self.repair_periodically() => never,
             never = self.avoid_unresponsive_hosts() => never,
+            never = self.supervise_proxy() => never,
             never = self.delete_stale_connections() => never,
         }
     }
@@ -64,6 +65,7 @@ impl Network {
         let mut searched: Option<Instant> = None;
         let (mut probed, mut silent) = (Instant::now(), None);
         let (mut recurring, mut unrepaired, mut was_reachable) = (RecurringProblems::default(), None, true);
+        let (mut proxy_warnings, mut route_ports) = (Vec::new(), BTreeSet::new());
         loop {
             let repaired = async {
                 let missing = self.bridge.repair().await?;
@@ -87,6 +89,10 @@ impl Network {
             let warning = recurring.record(problems, Instant::now());
             if warning != unrepaired {
                 (unrepaired, searched) = (warning, None);
+            }
+            let (warnings, ports) = (self.router.proxy_warnings().await, self.router.route_ports().await);
+            if warnings != proxy_warnings || ports != route_ports {
+                (proxy_warnings, route_ports, searched) = (warnings, ports, None);
             }
             if let Err(error) = self.faults().list().await {
                 report(&error);
@@ -114,7 +120,8 @@ impl Network {
             }
             if searched.is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL) && self.bridge.is_prepared().await {
                 searched = Some(Instant::now());
-                if let Err(error) = self.search(silent.clone().into_iter().chain(unrepaired.clone())).await {
+                let known = silent.clone().into_iter().chain(unrepaired.clone()).chain(proxy_warnings.clone());
+                if let Err(error) = self.search(known).await {
                     report(&error);
                 }
             }
@@ -149,13 +156,20 @@ impl Network {
     }
 
     /// Searches for host settings that interfere with containers and logs new findings. `known`: the warnings from
-    /// probes and repairs.
+    /// probes, repairs and the HTTP proxy.
     pub(super) async fn search(&self, known: impl IntoIterator<Item = String>) -> Result<(), NetworkError> {
         let mut found: Vec<String> = known.into_iter().collect();
         found.extend(self.router.route_warnings().await?);
         let others = self.firewall.others().await?;
         let barriers = self.relevant(others.barriers).await.into_iter();
         found.extend(barriers.map(|FirewallWarning { cause, remedy }| format!("{cause}; to allow it: {remedy}")));
+        let route_ports = self.router.route_ports().await;
+        for (port, blocker) in others.route_blockers.iter().filter(|(port, _)| route_ports.contains(port)) {
+            found.push(format!(
+                "x-route needs port {port}, but the firewall of this host drops {} ({}); to allow them: {}",
+                blocker.drops, blocker.chain, blocker.remedy
+            ));
+        }
         let (subnet, claims) = (self.config.subnet, self.bridge.claims().await?);
         for claim in subnet::surroundings(subnet, &claims) {
             let interface = self.bridge.interface(claim).await?;

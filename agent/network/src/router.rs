@@ -22,6 +22,7 @@ mod join;
 mod liveness;
 mod load;
 mod probe;
+mod proxy;
 mod requests;
 pub(super) mod rules;
 mod subnets;
@@ -41,6 +42,7 @@ use roster_model::{
     network::NetworkSettings,
     subnet6::Subnet6,
 };
+use roster_proxy::Supervisor;
 use roster_util::error::Chain;
 use roster_util::task::blocking;
 use rtnetlink::RouteMessageBuilder;
@@ -58,6 +60,7 @@ use super::{
     directory::{Directory, RemoteHosts},
     dns::{Zone, files::Files, process},
     firewall::Firewall,
+    http::Redirects,
     ifname,
     netfilter::Netfilter,
     netlink::{Link, Netlink},
@@ -100,6 +103,8 @@ pub(crate) struct Router {
     /// Whether a problem on this host keeps its containers from reaching those on other hosts.
     pub(crate) is_cut_off: watch::Sender<bool>,
     routing: Mutex<Routing>,
+    /// Locked after `routing`.
+    pub(crate) proxy: Mutex<Supervisor>,
     /// Notified when a directory has containers on other hosts.
     has_peers: Notify,
     /// The addresses whose conntrack entries may be stale: their container was removed, or its host has failed.
@@ -122,6 +127,7 @@ struct Routing {
     /// Subnets that conflict with an address or route of this host and have already been logged.
     unrouted: BTreeSet<Subnet>,
     repair_rounds: usize,
+    proxy: proxy::ProxyState,
 }
 
 /// Why the containers of other hosts are unreachable.
@@ -166,6 +172,7 @@ impl Router {
     pub(crate) fn new(config: NetworkConfig, netlink: Netlink, bridge: Arc<Bridge>, firewall: Arc<Firewall>) -> Self {
         let keyring = Keyring::open(&config.run_dir, config.saved_key.as_deref());
         Self {
+            proxy: Mutex::new(Supervisor::new(config.proxy.clone(), config.run_dir.join("proxy"))),
             config,
             netlink,
             bridge,
@@ -183,7 +190,9 @@ impl Router {
     }
 
     pub(crate) async fn remove(&self) -> Result<(), NetworkError> {
-        self.close_router(&mut *self.routing.lock().await).await
+        let routing = &mut *self.routing.lock().await;
+        let results = [self.remove_proxy(routing).await, self.close_router(routing).await];
+        NetworkError::all(results.into_iter().filter_map(Result::err).collect())
     }
 
     /// Applies the directory: the DNS records, virtual addresses and routes that containers on networks see.
@@ -201,6 +210,7 @@ impl Router {
         }
         self.firewall.allow_tunnel_hosts(&directory.remote_hosts).await?;
         if directory.is_empty() && !self.config.router_directory().exists() {
+            self.update_table(&mut routing).await;
             return Ok(());
         }
         let unrouted = self.reconcile(&mut routing).await?;
@@ -267,7 +277,17 @@ impl Router {
         let unrouted = self.route_networks(router, &networks).await?;
         let directory = backends::filter_directory(&routing.directory, &routing.unresponsive_addresses());
         let rules = Rules::new(router.uplink, networks.values(), &directory.targets(), &routing.directory.remote_hosts);
-        router.load(rules).await?;
+        let zones = directory.zones();
+        let (table, redirects) = routing.plan_proxy(&directory, Some(router));
+        // The proxy must know each destination for as long as the rules redirect it.
+        let remaining = routing.proxy.redirects.shared_with(&redirects);
+        if remaining != routing.proxy.redirects {
+            router.load(rules.clone().redirecting(&remaining, router.address)).await?;
+        }
+        let redirects =
+            if self.apply_table(routing, table, Some(router)).await { redirects } else { Redirects::default() };
+        router.load(rules.redirecting(&redirects, router.address)).await?;
+        routing.proxy.redirects = redirects;
         if let Err(error) = self.prune_tunnel(router, &routing.directory.remote_hosts, &ways).await {
             warn!("{}; the next change tries again", Chain(&error));
         }
@@ -277,7 +297,7 @@ impl Router {
             removed.map_err(NetworkError::file("remove DNS settings from", self.config.router_directory()))?;
             router.subnets.remove(&subnet);
         }
-        self.write_zones(router, directory.zones()).map(|()| unrouted)
+        self.write_zones(router, zones).map(|()| unrouted)
     }
 
     /// Sets up the tunnel to other hosts. A failure is only recorded, because local networking works without it.

@@ -225,6 +225,7 @@ fn a_build_step_has_the_default_profile() {
             advertise: None,
             fast_path: false,
             name_server: Vec::new(),
+            proxy: Vec::new(),
         });
         let builder = Builder::open(host.config.clone(), Arc::new(images), Arc::new(network.await.expect("opened")));
         // The host removes this cgroup on drop.

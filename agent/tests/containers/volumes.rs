@@ -69,6 +69,7 @@ impl Host {
             advertise: None,
             fast_path: false,
             name_server: Vec::new(),
+            proxy: Vec::new(),
         });
         let network = network.await.expect("a network");
         let images = ImageStore::open(&self.dir.path().join("images")).expect("an image store");

@@ -472,13 +472,13 @@ impl Default for UpdatePolicy {
 
 /// Docker's default.
 pub const STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
-/// The upper limit of [`TaskSpec::drain_timeout`].
+/// The upper limit of [`TaskSpec::drain_timeout`] for requests that do not come from an HTTP proxy.
 pub const MAX_DRAIN_TIME: Duration = Duration::from_secs(10);
 
 impl TaskSpec {
     /// How long a planned stop waits for requests in flight. A plain container stops at once, as in Docker.
     pub fn drain_timeout(&self) -> Duration {
-        if self.plain.is_some() { Duration::ZERO } else { self.stop_grace_period.min(MAX_DRAIN_TIME) }
+        if self.plain.is_some() { Duration::ZERO } else { self.stop_grace_period }
     }
 
     /// Whether the task is only on its stack's default network, like every service that sets no `networks`.

@@ -21,6 +21,7 @@ mod faults;
 mod guarantees;
 mod guestbook;
 mod hosts;
+mod http;
 mod images_direct;
 mod images_shared;
 mod jobs;

@@ -43,6 +43,9 @@ impl Router {
         let (before, failed_before) = (routing.liveness.unresponsive(), routing.liveness.failed().clone());
         routing.exchange_probes().map_err(NetworkError::Probe)?;
         self.release(routing.addresses_on(&(routing.liveness.failed() - &failed_before)).into_iter());
+        if *routing.liveness.failed() != failed_before {
+            self.update_table(&mut routing).await;
+        }
         let after = routing.liveness.unresponsive();
         for address in before.symmetric_difference(&after) {
             let Some(node) = routing.directory.remote_hosts.hosts.get(address).map(|host| &host.node) else { continue };
@@ -133,7 +136,7 @@ impl Routing {
         !self.directory.remote_hosts.ways.is_empty() || !self.directory.remote_hosts.withdrawn.is_empty()
     }
 
-    fn addresses_on(&self, hosts: &BTreeSet<Ipv4Addr>) -> BTreeSet<Ipv4Addr> {
+    pub(super) fn addresses_on(&self, hosts: &BTreeSet<Ipv4Addr>) -> BTreeSet<Ipv4Addr> {
         if hosts.is_empty() {
             return BTreeSet::new();
         }
@@ -146,6 +149,7 @@ impl Routing {
             return Ok(());
         };
         let mut contacted = failover_rules::contacted_hosts(netfilter, v6.is_some())?;
+        contacted.extend(&self.proxy.hosts);
         let socket = tunnel.arp(&netns.file)?;
         let RemoteHosts { hosts, ways: routes, withdrawn, .. } = &self.directory.remote_hosts;
         hosts.keys().try_for_each(|host| socket.withdraw(*host, withdrawn))?;

@@ -6,7 +6,8 @@
 //! - `choose`: load-balances a service's virtual address across its containers, round robin or by client affinity, for
 //!   all ports and protocols. A network's gateway is DNATed to the host; for the host itself it is the DNS server. As
 //!   in Docker, the containers' default gateway is DNATed to the host too. `udp_flows` counts the UDP flows to
-//!   addresses on networks; without any, a change of backends needs no scan of conntrack.
+//!   addresses on networks; without any, a change of backends needs no scan of conntrack. With `x-balance`, TCP
+//!   connections go to the [HTTP proxy](crate::http) instead, if `forward` would allow them and the address is served.
 //! - `refuse`: immediately rejects traffic to a virtual address that has no backends. TCP gets a reset, because the kernel
 //!   limits the rate of ICMP errors. A new connection to an address that has backends gets here only at the moment
 //!   when the table is replaced. It is dropped, so that its client retransmits. A connection to an address without a
@@ -24,7 +25,7 @@
 //!   passed these rules on the sending host. Busy connections are offered to the [fast path](super::fast_path).
 //!   The kernel activates the intervals of a recreated set slightly later than the rules. A packet whose own network is
 //!   not in `together` is therefore dropped instead of rejected.
-//! - `input`: on the router itself, containers can reach the DNS server.
+//! - `input`: on the router itself, containers can reach the DNS server, and redirected connections the proxy.
 //! - `postrouting`: outbound traffic is masqueraded to the router's address on the host's bridge, so that the host's
 //!   firewall needs to know only that address. Hairpin traffic from a container to itself through a virtual address is
 //!   masqueraded too, because the reply would otherwise bypass the router. All hosts have the same bridge address, so a
@@ -39,7 +40,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use roster_model::{collect::CollectBTree, network::NetworkSettings};
+use roster_model::{collect::CollectBTree, network::NetworkSettings, spec::RequestBalancing};
 
 use self::family::Range;
 pub(crate) use self::{
@@ -50,7 +51,9 @@ use super::GATEWAY;
 use crate::{
     conntrack::Flow,
     directory::{RemoteHosts, Targets},
-    dns, ipv6,
+    dns,
+    http::Redirects,
+    ipv6,
     nft::nat,
     subnet::Subnet,
 };
@@ -89,6 +92,18 @@ struct Table {
     hosts: BTreeSet<Ipv4Addr>,
     /// A change takes effect when an address's chain is next written.
     start_position: nat::StartPosition,
+    /// `None`: nothing is redirected.
+    proxy: Option<Proxy>,
+}
+
+/// The connections that are redirected to the HTTP proxy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Proxy {
+    /// The router's own address, on which the proxy listens.
+    address: IpAddr,
+    virtual_addresses: BTreeMap<IpAddr, RequestBalancing>,
+    /// The host forwards published ports to `address`.
+    has_ports: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,6 +165,21 @@ impl Rules {
         }
         let has_ipv6 = !v6.together.is_empty();
         Self { v4, v6: has_ipv6.then_some(v6) }
+    }
+
+    /// Adds the redirects. `router` is the router's address on the host's bridge.
+    pub(crate) fn redirecting(mut self, redirects: &Redirects, router: Ipv4Addr) -> Self {
+        let proxy = |address: IpAddr| {
+            let mut virtual_addresses = redirects.virtual_addresses.clone();
+            virtual_addresses.retain(|other, _| other.is_ipv4() == address.is_ipv4());
+            let has_ports = address.is_ipv4() && !redirects.ports.is_empty();
+            (has_ports || !virtual_addresses.is_empty()).then_some(Proxy { address, virtual_addresses, has_ports })
+        };
+        self.v4.proxy = proxy(router.into());
+        if let Some(v6) = &mut self.v6 {
+            v6.proxy = proxy(ipv6::UPLINK.of(router).into());
+        }
+        self
     }
 
     /// A batch that replaces all existing rules. `has_ipv6`: an IPv6 table exists and must be replaced or deleted.
@@ -232,7 +262,7 @@ impl Table {
         let hosts = remote_hosts.hosts.keys().copied().collect_set();
         let (together, internal, targets) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
         let (gateways, start_position) = (BTreeSet::new(), nat::StartPosition::new(remote_hosts));
-        Self { spelling, host, uplink, together, internal, gateways, targets, own, hosts, start_position }
+        Self { spelling, host, uplink, together, internal, gateways, targets, own, hosts, start_position, proxy: None }
     }
 }
 

@@ -22,7 +22,7 @@ fn a_request_is_in_flight_from_the_accept_queue_until_its_response() {
         let expect = |awaits_response: bool, when: &str| {
             let is_reached = (0..1000).any(|_| {
                 thread::sleep(PAUSE);
-                let connections = within(&web.netns, || crate::inbound_connections().unwrap());
+                let connections = within(&web.netns, || crate::inbound_connections(&Default::default()).unwrap());
                 connections.iter().map(|connection| connection.awaits_response).eq([awaits_response])
             });
             assert!(is_reached, "{when}");

@@ -72,6 +72,7 @@ pub(super) fn config(run_dir: &Path) -> NetworkConfig {
         advertise: None,
         fast_path: true,
         name_server: name_server(),
+        proxy: Vec::new(),
     }
 }
 

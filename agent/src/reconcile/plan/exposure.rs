@@ -1,6 +1,8 @@
 //! Computes how containers are exposed: published ports, and service names on networks. Includes the containers on
 //! other hosts that the controller reports.
 
+mod http;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr},
@@ -37,6 +39,7 @@ pub fn publish(
 ) -> Option<Step> {
     let mut ports = Ports::new();
     let mut replicas = Vec::new();
+    let mut serving = Vec::new();
     let mut shared_names = BTreeMap::new();
     let (mut behind, mut alone) = (BTreeSet::new(), BTreeSet::new());
     for (id, assignment) in &set.tasks {
@@ -57,6 +60,7 @@ pub fn publish(
                 behind.insert(id.clone());
             }
             lead(&mut ports, &assignment.ports, address);
+            serving.push((id, address));
             // A replica of a global service is the only backend on its own host.
             if matches!(assignment.slot, Slot::Node(_)) {
                 alone.extend(assignment.ports.iter().map(key));
@@ -100,9 +104,16 @@ pub fn publish(
         backends: backends.into_iter().collect(),
         affinity: affine.contains(&key),
     });
-    let ports = ports.collect();
-    let held = held.iter().map(|held| held.service.clone()).collect_set();
-    let directory = Directory { networks: set.networks.clone(), replicas, held, remote_hosts };
+    let ports: Vec<Publication> = ports.collect();
+    let held_services = held.iter().map(|held| held.service.clone()).collect_set();
+    let mut directory = Directory {
+        networks: set.networks.clone(),
+        replicas,
+        held: held_services,
+        remote_hosts,
+        http: Default::default(),
+    };
+    directory.http = http::exposure(set, remote, held, &serving, &directory, &ports);
     let exposure = Exposure { ports, directory, shared_names };
     (published != Some(&exposure)).then_some(Step::Publish { exposure, behind })
 }
@@ -122,6 +133,7 @@ pub fn exposure_at_shutdown(set: &AssignmentSet, remote: &Remote, tasks: &BTreeM
             port.clone_from(remote_only);
         }
     }
+    http::prefer_other_hosts(&mut exposure.directory.http, &elsewhere.directory.http);
     let remote_hosts = &mut exposure.directory.remote_hosts;
     (remote_hosts.ignores_probes, remote_hosts.withdrawn) = (true, addresses(set.tasks.values()));
     Some(exposure)
@@ -187,7 +199,9 @@ fn remote_hosts(
             let excluded = replica.standing == Standing::NotReady;
             replicas.push(Arc::new(Replica { service, name, host_names, addresses, ready, excluded, node_is_down }));
         }
-        if let Some(address) = replica.published_at.filter(|_| !replica.ports.is_empty()) {
+        if let Some(address) = replica.published_at
+            && (!replica.ports.is_empty() || remote.http.has_routes(&replica.service))
+        {
             match replica.standing {
                 Standing::Ready => lead(&mut shared, replica.ports.iter().filter(|port| port.is_shared()), address),
                 Standing::Silent => lead(&mut silent, replica.ports.iter().filter(|port| port.is_shared()), address),

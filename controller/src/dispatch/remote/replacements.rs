@@ -68,7 +68,10 @@ impl Interruptions {
 fn stop_time(state: &ClusterState, task: &Task) -> Duration {
     let node = task.node.as_ref().and_then(|node| state.nodes.get(node));
     let has_stopped = task.status.state.is_terminal() || node.is_some_and(|node| node.has_stopped(&task.id));
+    let uses_proxy = state.services.get(&task.service).is_some_and(|service| service.spec.uses_proxy());
     match state.stop_grace_period(task) {
+        // A proxy's requests get a grace period of their own.
+        Some(grace) if !has_stopped && uses_proxy => grace.saturating_mul(3).max(MAX_DRAIN_TIME),
         // The hooks and the main process each get the grace period.
         Some(grace) if !has_stopped => grace.saturating_mul(2).saturating_add(MAX_DRAIN_TIME),
         _ => Duration::ZERO,

@@ -45,12 +45,6 @@ impl HttpRouting {
 }
 
 impl HttpService {
-    /// Whether proxies send requests to this port of the task.
-    pub fn is_proxied(&self, task: &TaskId, port: u16) -> bool {
-        self.balance.as_ref().is_some_and(|balance| balance.covers(port))
-            || self.routes.iter().any(|route| self.port(route, task) == Some(port))
-    }
-
     /// `None`: the task's port is not known yet.
     pub fn port(&self, route: &Route, task: &TaskId) -> Option<u16> {
         route.port.or_else(|| self.detected_ports.get(task).copied())

@@ -12,7 +12,7 @@ use std::{
 
 use futures::{StreamExt, stream};
 use nix::sched::{CloneFlags, setns};
-use roster_agent_network::InboundConnection;
+use roster_agent_network::{InboundConnection, ProxyClients};
 use roster_archive::Root;
 use roster_model::{
     id::TaskId,
@@ -83,11 +83,15 @@ impl Containers {
         in_network_namespace(&self.init_process(task)?.1, roster_agent_network::tcp_listeners)
     }
 
-    pub(in crate::linux) fn inbound_connections(&self, task: &TaskId) -> io::Result<Vec<InboundConnection>> {
+    pub(in crate::linux) fn inbound_connections(
+        &self,
+        task: &TaskId,
+        proxies: &ProxyClients,
+    ) -> io::Result<Vec<InboundConnection>> {
         let namespace = || fs::read_link("/proc/thread-self/ns/net");
         let host = namespace()?;
         in_network_namespace(&self.init_process(task)?.1, || {
-            if namespace()? == host { Ok(Vec::new()) } else { roster_agent_network::inbound_connections() }
+            if namespace()? == host { Ok(Vec::new()) } else { roster_agent_network::inbound_connections(proxies) }
         })
     }
 

@@ -1,8 +1,12 @@
 //! Renders the rules of one IP version for nft(8).
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+};
 
 use roster_model::collect::CollectBTree;
+use roster_proxy::REDIRECT_PORT;
 
 use super::{
     Range, Table,
@@ -73,6 +77,11 @@ impl Table {
         };
         let own =
             self.own.map_or_else(String::new, |own| format!("  oifname {TUNNEL} {ip} saddr {uplink} snat to {own}\n"));
+        let redirects = self.redirects();
+        let redirected = match self.proxy {
+            Some(_) => format!("  ct status dnat tcp dport {REDIRECT_PORT} accept\n"),
+            None => String::new(),
+        };
         format!(
             "\
 table {ip} {TABLE} {{
@@ -95,7 +104,7 @@ table {ip} {TABLE} {{
  }}
  chain choose {{ type nat hook prerouting priority -100;
 {guests}  meta l4proto udp {ip} daddr . {ip} daddr @together counter name udp_flows
-  {ip} daddr vmap @targets
+{redirects}  {ip} daddr vmap @targets
  }}
  chain refuse {{ type filter hook prerouting priority -90;
   ct state new {ip} daddr @served drop
@@ -126,7 +135,7 @@ table {ip} {TABLE} {{
  chain input {{ type filter hook input priority 0;
   ct state established,related accept
   meta l4proto {icmp_protocol} accept
-{own_ports}  {RESET_SYN}
+{own_ports}{redirected}  {RESET_SYN}
   reject
  }}
  chain postrouting {{ type nat hook postrouting priority 100;
@@ -136,6 +145,30 @@ table {ip} {TABLE} {{
 }}
 "
         )
+    }
+
+    /// The rules that send connections to the HTTP proxy. They admit the same clients as the chain `forward`.
+    fn redirects(&self) -> String {
+        let Some(proxy) = &self.proxy else { return String::new() };
+        let (ip, host, uplink) = (self.spelling.ip, self.host, self.uplink);
+        let from_host = format!("iifname {UPLINK} {ip} saddr {host}");
+        let mut matches = Vec::new();
+        for (address, balance) in &proxy.virtual_addresses {
+            let ports = match balance.ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ") {
+                all if all.is_empty() => "meta l4proto tcp".to_owned(),
+                list => format!("tcp dport {{ {list} }}"),
+            };
+            let destination = format!("{ip} daddr {address} {ports} {ip} daddr @served");
+            matches.push(format!("{destination} iifname != {UPLINK} {ip} saddr . {ip} daddr @together"));
+            matches.push(format!("{destination} {from_host}"));
+        }
+        if proxy.has_ports {
+            let destination = format!("{ip} daddr {} meta l4proto tcp", proxy.address);
+            matches.push(format!("{destination} {from_host}"));
+            matches.push(format!("{destination} iifname {UPLINK} {ip} saddr != {uplink}"));
+        }
+        let listener = SocketAddr::new(proxy.address, REDIRECT_PORT);
+        matches.iter().map(|condition| format!("  {condition} dnat to {listener}\n")).collect()
     }
 
     /// A batch that turns this table into `next`. If edits are not enough, it recreates the sets of networks and the
@@ -157,7 +190,7 @@ table {ip} {TABLE} {{
     pub(super) fn differs_by_elements(&self, next: &Self) -> bool {
         self.together.is_subset(&next.together)
             && self.gateways.is_subset(&next.gateways)
-            && (&self.internal, self.own) == (&next.internal, next.own)
+            && (&self.internal, self.own, &self.proxy) == (&next.internal, next.own, &next.proxy)
     }
 
     fn change(&self, next: &Self) -> String {
