@@ -21,9 +21,18 @@ pub type Ask<'a> = &'a (dyn Fn() -> io::Result<()> + Sync);
 
 /// Fetches a page over a new connection.
 pub fn get(address: Ipv4Addr, port: u16, path: &str) -> io::Result<String> {
+    fetch(address, port, &format!("GET {path} HTTP/1.0\r\n\r\n"))
+}
+
+/// Fetches a host name's first page from port 80, over a new connection.
+pub fn get_site(address: Ipv4Addr, host_name: &str) -> io::Result<String> {
+    fetch(address, 80, &format!("GET / HTTP/1.0\r\nHost: {host_name}\r\n\r\n"))
+}
+
+fn fetch(address: Ipv4Addr, port: u16, request: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
+    stream.write_all(request.as_bytes())?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
     match answer.split_once("\r\n\r\n") {

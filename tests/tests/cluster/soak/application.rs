@@ -6,6 +6,10 @@ use roster_tests::{drive::Rctl, lab::cluster::TestCluster};
 use serde_json::json;
 
 pub(super) const PORT: u16 = 8080;
+/// `backend` balances requests on this published port.
+pub(super) const BALANCED_PORT: u16 = 8089;
+/// The route of `web`.
+pub(super) const HOST_NAME: &str = "site.example";
 pub(super) const REPLICAS: usize = 3;
 const SLEEPERS: usize = 6;
 /// Includes `backend`, `singleton`, and the writer, which has its own stack.
@@ -54,6 +58,7 @@ pub(super) fn write_project(cluster: &TestCluster, version: u32, behavior: Behav
             "init": true,
             "command": [shell, "-c", script],
             "ports": [format!("{PORT}:{PORT}")],
+            "x-route": format!("http://{HOST_NAME}"),
             "volumes": [{"type": "bind", "source": "./site", "target": "/site", "read_only": true, "x-send": true}],
             "secrets": [{"source": "token", "x-env": "TOKEN"}],
             "healthcheck": healthcheck,
@@ -61,7 +66,13 @@ pub(super) fn write_project(cluster: &TestCluster, version: u32, behavior: Behav
             "depends_on": {"backend": {"condition": "service_healthy"}},
             "deploy": {"replicas": REPLICAS, "update_config": {"monitor": "1s"}},
         },
-        "backend": {"init": true, "x-readiness": probe("/index.html"), "deploy": deploy(1)},
+        "backend": {
+            "init": true,
+            "ports": [format!("{BALANCED_PORT}:{PORT}")],
+            "x-balance": "requests",
+            "x-readiness": probe("/index.html"),
+            "deploy": deploy(1),
+        },
         "sleeper": {"init": true, "command": "sleep inf", "deploy": deploy(SLEEPERS)},
         "singleton": {"command": ["sleep", SINGLETON], "network_mode": "none", "x-singleton": true, "deploy": deploy(1)},
     });

@@ -10,7 +10,7 @@ use std::{
 };
 
 use roster_tests::{
-    clients::get,
+    clients::{get, get_site},
     drive::{is_running, pid},
     lab::{cluster::TestCluster, is_alive},
     netns::Netns,
@@ -19,7 +19,7 @@ use roster_tests::{
 use serde_json::Value;
 
 use super::{
-    application::{PORT, REPLICAS, TASKS},
+    application::{BALANCED_PORT, HOST_NAME, PORT, REPLICAS, TASKS},
     commands::{TIMEOUT, list, until_listed},
 };
 use crate::{id, node};
@@ -119,6 +119,17 @@ impl<'a> Observer<'a> {
         Ok(())
     }
 
+    fn check_proxies(&self, version: u32) -> Result<(), String> {
+        let client = self.cluster.done(self.cluster.lab.operator());
+        for host in &self.cluster.lab.hosts {
+            match client.within(|| (get_site(host.address(), HOST_NAME), get(host.address(), BALANCED_PORT, "/"))) {
+                (Ok(page), Ok(replica)) if page.starts_with(&format!("{version} ")) && replica == "backend.1" => {}
+                other => return Err(format!("{}: {other:?}", host.name)),
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until rctl reports that everything runs, and the processes, routes and ports agree.
     pub(super) fn until_converged(&self, version: u32) {
         let cluster = self.cluster;
@@ -126,6 +137,7 @@ impl<'a> Observer<'a> {
             all.iter().all(|it| it["moving_to"].is_null())
         });
         wait::within(TIMEOUT, "every replica and published port to answer", || self.check_ports(version, REPLICAS));
+        wait::within(TIMEOUT, "every host's proxy to answer", || self.check_proxies(version));
         wait::within(TIMEOUT, "every task to run once, on its reported node", || {
             let (tasks, running) = (list(cluster, &["ps"]), cluster.running());
             let reported: BTreeMap<_, _> = tasks.iter().map(|task| (id(task), vec![node(task)])).collect();
