@@ -12,7 +12,7 @@ use tonic::Status;
 
 use super::history;
 
-/// Reduces the stack to the named services and what they mount. No name means all.
+/// Reduces the stack to the named services and what they use. No name means all.
 pub(super) fn select(mut stack: StackSpec, names: &[String], prune: bool) -> Result<StackSpec, Status> {
     if names.is_empty() {
         return Ok(stack);
@@ -25,7 +25,8 @@ pub(super) fn select(mut stack: StackSpec, names: &[String], prune: bool) -> Res
     }
     stack.services.retain(|service, _| names.iter().any(|name| name == service.as_str()));
     let tasks = || stack.services.values().map(|service| &service.task);
-    stack.files.retain(|file, _| tasks().flat_map(|task| &task.files).any(|mount| mount.file == *file));
+    let used = stack.services.values().flat_map(ServiceSpec::used_files).collect_set();
+    stack.files.retain(|file, _| used.contains(file));
     stack.volumes.retain(|volume, _| tasks().flat_map(|task| task.volumes()).any(|mounted| mounted == volume));
     Ok(stack)
 }
@@ -70,13 +71,12 @@ pub(super) fn whole_stack(
             };
             (name.clone(), spec)
         }));
-        stack.files.extend(task.files.iter().map(|mount| {
-            let own = state.files.get(&mount.file).filter(|file| file.stack.as_ref() == owner);
-            (
-                mount.file.clone(),
-                own.map_or(FileSource::External, |it| FileSource::Kept { revision: it.revision.clone() }),
-            )
-        }));
+    }
+    for id in stack.services.values().flat_map(ServiceSpec::used_files) {
+        let own = state.files.get(&id).filter(|file| file.stack.as_ref() == owner);
+        stack
+            .files
+            .insert(id, own.map_or(FileSource::External, |it| FileSource::Kept { revision: it.revision.clone() }));
     }
     stack
 }

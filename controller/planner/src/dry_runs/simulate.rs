@@ -131,13 +131,14 @@ fn apply_command(state: &mut ClusterState, command: Command) -> Result<(), Refus
     }
 }
 
-/// Removes the stack's networks, secrets and configs and makes its external volumes its own: none of that affects
-/// placement.
+/// Removes the stack's networks, routes, secrets and configs and makes its external volumes its own: none of that
+/// affects placement.
 fn standalone(mut stack: StackSpec) -> StackSpec {
     stack.networks.clear();
     stack.files.clear();
     for service in stack.services.values_mut() {
         service.task = TaskSpec { networks: Vec::new(), files: Vec::new(), ..service.task.clone() };
+        service.routes.clear();
     }
     for volume in stack.volumes.values_mut().filter(|volume| volume.external) {
         *volume = VolumeSpec::default();

@@ -106,6 +106,7 @@ impl Cells {
                 Load::Own(load) => load_service::prepare_custom(&mut loaded.stack, load)?,
             };
             sent.pack(&mut loaded)?;
+            isolation::remove_routes(&mut loaded.stack);
             isolation::use_own_tags(&mut loaded);
             isolation::use_own_names(&mut loaded.stack).map_err(|invalid| {
                 Error::Usage(format!("{files}: a name is too long for the experiment's prefix: {invalid}"))

@@ -16,7 +16,7 @@ use roster_model::{
     collect::CollectBTree,
     id::{InvalidId, NetworkName, StackName, VolumeName},
     report::{ServiceView, VolumeView},
-    spec::{FileId, FileSource, Mount, StackSpec, Storage, TaskSpec, VolumeSpec},
+    spec::{FileId, FileSource, Mount, ServiceSpec, StackSpec, Storage, TaskSpec, VolumeSpec},
 };
 
 use crate::{
@@ -64,6 +64,13 @@ pub(super) fn use_own_names(stack: &mut StackSpec) -> Result<(), InvalidId> {
         files.insert(FileId { kind: id.kind, name }, source);
     }
     Ok(())
+}
+
+/// Removes `x-route`, whose host names belong to the real stack, and the secrets that only routes use.
+pub(super) fn remove_routes(stack: &mut StackSpec) {
+    stack.services.values_mut().for_each(|service| service.routes.clear());
+    let used = stack.services.values().flat_map(ServiceSpec::used_files).collect_set();
+    stack.files.retain(|file, _| used.contains(file));
 }
 
 /// Tags the built images for the experiment, so that the file's tags keep their images.

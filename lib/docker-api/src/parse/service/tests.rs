@@ -93,6 +93,8 @@ fn a_merge_takes_only_what_the_client_has_changed() {
     shown.labels.insert("old".to_owned(), String::new());
     let (mut stored, mut sent) = (shown.clone(), shown.clone());
     (stored.affinity, stored.task.ports[1].host_ip) = (true, Some([127, 0, 0, 1].into()));
+    stored.balance = Some(Default::default());
+    stored.routes = vec![roster_model::spec::Route::parse("https://shop.example").unwrap()];
     stored.extensions.insert("x-note".to_owned(), "1".to_owned());
     assert_eq!(merge(&stored, &shown, &sent).unwrap(), stored);
 
