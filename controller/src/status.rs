@@ -65,6 +65,10 @@ pub fn refused(refusal: Refusal) -> Status {
         | Refusal::Replaced { .. }
         | Refusal::PausedSingleton(_)
         | Refusal::PortTaken { .. }
+        | Refusal::HostNameTaken { .. }
+        | Refusal::RouteConflict { .. }
+        | Refusal::RoutePortTaken { .. }
+        | Refusal::PortServesRoutes { .. }
         | Refusal::NodeBusy { .. }
         | Refusal::OnlyCopy { .. }
         | Refusal::UnknownNetwork { .. }

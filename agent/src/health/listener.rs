@@ -10,7 +10,7 @@ use roster_model::{
     cause::Cause,
     collect::CollectBTree,
     id::TaskId,
-    listeners::{AwaitedListeners, LISTEN_TIMEOUT, Listeners},
+    listeners::{AwaitedListeners, LISTEN_TIMEOUT, Listeners, only_port},
     spec::{ExposedPort, Protocol, RestartCondition},
 };
 use roster_shim::clock::BootTime;
@@ -21,6 +21,8 @@ use super::allowance::StartAllowance;
 const REPORT_DELAY: Duration = Duration::from_millis(100);
 /// A port that a running program opens later than this, such as a debugger's, is not expected of its replacement.
 const OBSERVATION_TIME: Duration = Duration::from_secs(300);
+/// Limits the size of a report. With this many ports, a route must name one anyway.
+const MAX_REPORTED_PORTS: usize = 16;
 
 /// The wait for a container's listening sockets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,6 +58,8 @@ pub struct Observation {
 enum Awaited {
     Nothing,
     AnyPort,
+    /// Any ports, as long as it is clear to which of them a route leads.
+    RoutePort,
     OneOf(BTreeSet<ExposedPort>),
     AllOf(BTreeSet<ExposedPort>),
 }
@@ -73,6 +77,7 @@ pub struct Wait {
     image_ports: BTreeSet<ExposedPort>,
     /// The ports of `EXPOSE` that its predecessor opened, also if only one of their specs declares them.
     optional: BTreeSet<ExposedPort>,
+    detects_route_port: bool,
     /// Set for an update that is expected to listen.
     allowance: Option<StartAllowance>,
     may_be_job: bool,
@@ -98,17 +103,18 @@ impl Wait {
         started: Option<BootTime>,
         began: BootTime,
     ) -> Self {
-        let mut declared = assignment.ports.iter().map(PublishedPort::container_port).collect_set();
-        declared.extend(&assignment.exposed);
+        let (declared, detects_route_port) = (declared_ports(assignment), assignment.detects_route_port);
         let replacement = assignment.awaited_listeners.as_ref();
         let awaited = match (replacement, first_ports) {
             // An adopted container has been serving, and continues to.
             _ if started.is_none() && !is_required(assignment) => Awaited::Nothing,
             (Some(awaited), _) if !awaited.ports.is_empty() => Awaited::AllOf(awaited.ports.clone()),
+            _ if detects_route_port && is_required(assignment) => Awaited::RoutePort,
             (Some(awaited), Some(_)) if awaited.any => Awaited::AnyPort,
             (None, Some(ports)) if !ports.is_empty() => {
                 Awaited::OneOf(declared.iter().copied().filter(is_udp).chain(ports.into_iter().map(tcp)).collect_set())
             }
+            (_, Some(_)) if detects_route_port => Awaited::AnyPort,
             _ => Awaited::Nothing,
         };
         let timeout = replacement.map_or(LISTEN_TIMEOUT, |awaited| awaited.timeout);
@@ -126,6 +132,7 @@ impl Wait {
             declared,
             image_ports,
             optional,
+            detects_route_port,
             allowance,
             may_be_job: may_be_job(assignment),
             started,
@@ -135,6 +142,21 @@ impl Wait {
 
     pub fn is_outdated(&self, assignment: &Assignment) -> bool {
         self.requested != assignment.awaited_listeners
+    }
+
+    /// Adopts the ports that the service has got since the wait began. Returns whether the sockets must be read again.
+    pub fn follow_ports(&mut self, assignment: &Assignment, is_up: bool) -> bool {
+        let declared = &self.declared | &declared_ports(assignment);
+        if declared == self.declared && (self.detects_route_port || !assignment.detects_route_port) {
+            return false;
+        }
+        self.declared = declared;
+        self.detects_route_port |= assignment.detects_route_port;
+        if is_up {
+            // The time at which the new ports were opened is unknown.
+            self.started = None;
+        }
+        true
     }
 
     /// Polls until the observation differs from `current`, and returns the new one.
@@ -175,9 +197,14 @@ impl Wait {
         let (ports, image_ports) = (sockets & &self.declared, sockets & &self.image_ports);
         // Clients bind UDP ports too.
         let any = !ports.is_empty() || !sockets.iter().all(is_udp);
+        let mut found = Listeners { ports, any, image_ports, ..Listeners::default() };
+        if self.detects_route_port {
+            found.tcp_ports = tcp_numbers(sockets).take(MAX_REPORTED_PORTS).collect_set();
+        }
         let is_met = match &self.awaited {
             Awaited::Nothing => true,
             Awaited::AnyPort => any,
+            Awaited::RoutePort => only_port(&found.route_ports(&tcp_numbers(&self.declared).collect_set())).is_some(),
             Awaited::OneOf(awaited) => !awaited.is_disjoint(sockets),
             Awaited::AllOf(awaited) => awaited.is_subset(sockets),
         };
@@ -205,15 +232,19 @@ impl Wait {
             let has_some_ports = !served.is_empty() && waited >= self.timeout / 2;
             return Observation { state, cause, has_some_ports, elsewhere_since, ..Observation::default() };
         }
-        let has_all = any && ports == self.declared && image_ports == self.image_ports;
-        let has_role = any || self.declared.is_empty() && !self.may_be_job;
+        // A program may open its other ports, such as that for metrics, before the one that the route needs.
+        let may_open_route_port = self.detects_route_port && self.declared.is_empty() && self.image_ports.is_empty();
+        let has_all =
+            any && found.ports == self.declared && found.image_ports == self.image_ports && !may_open_route_port;
+        let has_role = any || self.declared.is_empty() && !self.may_be_job && !self.detects_route_port;
         let is_final = state == Listener::Found && (has_all || has_role && waited >= OBSERVATION_TIME);
         let listeners = match &current.listeners {
             // A program that is about to exit has closed its sockets.
-            Some(known) if !any || known.any && known.ports == ports && known.image_ports == image_ports => {
-                known.clone()
+            Some(known) if !any => known.clone(),
+            Some(known) if known.any && known.ports == found.ports && known.image_ports == found.image_ports => {
+                Listeners { start_time: known.start_time, ..found }
             }
-            _ => Listeners { ports, any, start_time: self.started.map(|started| now.since(started)), image_ports },
+            _ => Listeners { start_time: self.started.map(|started| now.since(started)), ..found },
         };
         Observation { state, cause, listeners: Some(listeners), is_final, ..Observation::default() }
     }
@@ -224,7 +255,11 @@ impl Wait {
 
     fn cause(&self, state: Listener, is_met: bool, sockets: &BTreeSet<ExposedPort>, limit: Duration) -> Option<Cause> {
         let missing = match &self.awaited {
-            Awaited::AnyPort if !is_met => "any port".to_owned(),
+            Awaited::RoutePort if !is_met && state != Listener::Found && tcp_numbers(sockets).next().is_some() => {
+                let ports = port_list(sockets.iter().filter(|port| !is_udp(port)).take(MAX_REPORTED_PORTS), " and ");
+                return Some(Cause::NotReady { reason: format!("it listens on {ports}; set `port` in `x-route`") });
+            }
+            Awaited::AnyPort | Awaited::RoutePort if !is_met => "any port".to_owned(),
             Awaited::OneOf(ports) if !is_met => port_list(ports.iter(), " or "),
             Awaited::AllOf(ports) if !is_met => port_list(ports.difference(sockets), " and "),
             _ => port_list(self.optional.difference(sockets), " and "),
@@ -244,6 +279,14 @@ impl Wait {
         };
         Some(Cause::NotReady { reason })
     }
+}
+
+fn declared_ports(assignment: &Assignment) -> BTreeSet<ExposedPort> {
+    assignment.ports.iter().map(PublishedPort::container_port).chain(assignment.exposed.iter().copied()).collect_set()
+}
+
+fn tcp_numbers(ports: &BTreeSet<ExposedPort>) -> impl Iterator<Item = u16> {
+    ports.iter().filter(|port| !is_udp(port)).map(|port| port.port)
 }
 
 fn tcp(port: u16) -> ExposedPort {
@@ -426,6 +469,27 @@ mod tests {
         assert_eq!(seen[0].listeners.as_ref().unwrap().ports, ports(&["80"]));
         assert!(seen[1..].iter().all(|it| it.listeners.as_ref() == Some(&expected)));
         assert_eq!(seen.map(|it| it.is_final), [false, false, false, true]);
+    }
+
+    #[test]
+    fn a_route_without_a_port_needs_any_port_at_first_and_a_clear_one_in_an_update() {
+        let wait = |awaited_listeners| {
+            let assignment =
+                Assignment { detects_route_port: true, awaited_listeners, ..crate::tests::restartable("a") };
+            let start = BootTime(Duration::ZERO);
+            Wait::new(&assignment, None, StartAllowance::default(), Some([].into()), Some(start), start)
+        };
+        let seen = play(&wait(None), [(1, &[]), (2, &["9100"]), (3, &["80", "9100"])]);
+        assert_eq!(
+            seen.each_ref().map(|it| (it.state, it.is_final)),
+            [(Awaited, false), (Found, false), (Found, false)]
+        );
+        assert_eq!(seen[2].listeners.as_ref().unwrap().tcp_ports, [80, 9100].into());
+
+        let update = AwaitedListeners { any: true, timeout: LISTEN_TIMEOUT, is_required: true, ..Default::default() };
+        let seen = play(&wait(Some(update)), [(1, &["3000", "9100"]), (40, &["3000", "9100"]), (41, &["3000"])]);
+        assert_eq!(seen.each_ref().map(|it| it.state), [Awaited, Failed, Found]);
+        assert!(seen[1].cause.as_ref().unwrap().to_string().contains("port 3000 and 9100; set `port`"));
     }
 
     #[test]

@@ -81,6 +81,10 @@ impl<R: Runtime> Reconciler<R> {
             work.listener_watch.take().inspect(AbortHandle::abort);
             (work.listener_wait, facts.listener) = (None, None);
         }
+        if work.listener_wait.as_mut().is_some_and(|wait| wait.follow_ports(assignment, is_up)) {
+            work.listener_watch.take().inspect(AbortHandle::abort);
+            facts.listener.iter_mut().for_each(|observation| observation.is_final = false);
+        }
         let wait = match &work.listener_wait {
             Some(wait) => wait.clone(),
             None if facts.taken_back => {
@@ -169,6 +173,7 @@ fn subject(assignment: &Assignment, facts: &Facts, check: Check, started: BootTi
     let ports = facts.prepared.as_ref().map(|image| listener::expected_ports(assignment, image)).unwrap_or_default();
     let has_own_sockets = assignment.listen_ports.is_some();
     let is_server = !ports.is_empty()
+        || assignment.detects_route_port
         || assignment.awaited_listeners.as_ref().is_some_and(|awaited| awaited.any)
         || has_own_sockets && matches!(check.probe, Probe::Network(_));
     Subject {

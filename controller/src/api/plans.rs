@@ -47,6 +47,7 @@ impl Api {
             knows_probes: true,
             knows_services: true,
             knows_snapshots: true,
+            knows_proxy: true,
         })
     }
 

@@ -18,6 +18,7 @@ use roster_model::{
 mod container;
 mod files;
 mod health;
+mod http;
 mod networks;
 mod volumes;
 
@@ -78,6 +79,7 @@ pub fn validated(stack: StackSpec) -> Result<StackSpec, InvalidSpec> {
     }
     problems.volumes(&stack);
     problems.files(&stack);
+    problems.http(&stack);
     for (name, unfit) in sharing::problems(&stack.services, |_| false) {
         problems.0.push(format!("services.{name}: {unfit}"));
     }

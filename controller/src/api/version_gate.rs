@@ -8,7 +8,7 @@ use roster_controller_core::{
 };
 use roster_model::{
     feature::Feature,
-    id::{NetworkName, ServiceId, ServiceName},
+    id::{NetworkName, NodeId, ServiceId, ServiceName},
     spec::{DEFAULT_NETWORK, EndpointMode, NetworkSpec, ServiceSpec, StackSpec, placeholders},
 };
 use tonic::Status;
@@ -59,6 +59,7 @@ pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result
     });
     let secrets = (!stack.files.is_empty()).then_some(Feature::Secrets);
     all_support(state, stack.services.values().flat_map(ServiceSpec::features).chain(secrets))?;
+    all_nodes_have_proxy(state, &stack)?;
     if older {
         // Such a cluster ignores unset variables, as the earlier release did.
         stack.services.values_mut().for_each(|service| service.task.environment_unset.clear());
@@ -90,6 +91,27 @@ pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result
         spec.job = spec.job && state.tracks_data() && !stored.is_some_and(is_same);
     }
     Ok(stack)
+}
+
+/// Fails if a service gets `x-balance` or `x-route` while a node would ignore it. A node that joins later with an earlier
+/// release does not block the updates of services that have the keys already.
+fn all_nodes_have_proxy(state: &ClusterState, stack: &StackSpec) -> Result<(), Status> {
+    let begins_to_use_proxy = |(name, spec): &(&ServiceName, &ServiceSpec)| {
+        let stored = state.services.get(&ServiceId::new(stack.name.clone(), (*name).clone()));
+        spec.uses_proxy() && !stored.is_some_and(|stored| stored.spec.uses_proxy())
+    };
+    let Some((name, spec)) = stack.services.iter().find(begins_to_use_proxy) else { return Ok(()) };
+    let old: Vec<&NodeId> = state.nodes.keys().filter(|node| !state.node_knows(node, Feature::Proxy)).collect();
+    if old.is_empty() {
+        return Ok(());
+    }
+    let key = if spec.routes.is_empty() { "x-balance" } else { "x-route" };
+    let names = Vec::from_iter(old.iter().map(|node| node.as_str())).join(", ");
+    let mut message = format!("service {name} has `{key}`, which every node must support: upgrade {names} first");
+    if let Some(down) = old.iter().find(|node| !state.node_is_ready(node)) {
+        message += &format!("; {down} is Down: if it is gone for good, remove it with `rctl node rm {down}`");
+    }
+    Err(Status::failed_precondition(message))
 }
 
 /// Whether all these services were created by the first release, which had neither history nor networks, and still

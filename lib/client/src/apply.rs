@@ -57,6 +57,14 @@ pub async fn request_plan(client: &mut Client, wanted: &Wanted, prune: bool) -> 
         let message = "the controller runs an earlier release, which does not know `x-snapshots`: upgrade it first";
         return Err(tonic::Status::failed_precondition(message).into());
     }
+    if let Wanted::File(stack) | Wanted::Services(stack, _) = wanted
+        && stack.services.values().any(|service| service.balance.is_some() || !service.routes.is_empty())
+        && !response.knows_proxy
+    {
+        let message =
+            "the controller runs an earlier release, which knows neither `x-balance` nor `x-route`: upgrade it first";
+        return Err(tonic::Status::failed_precondition(message).into());
+    }
     let mut plan: StackPlan = response.plan.unwrap_or_default().try_into()?;
     if matches!(wanted, Wanted::Services(..)) {
         if !response.knows_services {

@@ -113,15 +113,14 @@ pub fn is_download_of(download: &wire::Download, image: &str) -> bool {
     ImageName::split(&download.image).repository() == ImageName::split(image).repository()
 }
 
-/// For each service whose published ports do not match what one of its replicas listens on: a description.
+/// For each service whose published ports or routes do not match what one of its replicas listens on: a description.
 pub async fn port_mismatches(client: &Client, services: &[ServiceView], tasks: &[Task]) -> BTreeMap<ServiceId, String> {
     let runs = |task: &&Task| task.status.state == TaskState::Running && task.desired == Desired::Run;
     let replica = |view: &ServiceView| {
         tasks.iter().filter(runs).find(|task| task.service == view.id && task.spec_version == view.spec_version)
     };
-    // The sockets of a sandboxed runtime are not visible from the host.
-    let publishing = services.iter().filter(|view| !view.ports.is_empty() && view.spec.task.runtime.is_none());
-    let replicas: Vec<(&ServiceView, &Task)> = publishing.filter_map(|view| Some((view, replica(view)?))).collect();
+    let serving = services.iter().filter(|view| view.spec.expects_clients());
+    let replicas: Vec<(&ServiceView, &Task)> = serving.filter_map(|view| Some((view, replica(view)?))).collect();
     if replicas.is_empty() {
         return BTreeMap::new();
     }
@@ -131,9 +130,14 @@ pub async fn port_mismatches(client: &Client, services: &[ServiceView], tasks: &
         .map(|response| response.into_inner().listeners)
         .unwrap_or_default();
     let mismatches = replicas.into_iter().filter_map(|(view, task)| {
+        // The sockets of a sandboxed runtime are not visible from the host.
+        if view.spec.task.runtime.is_some() {
+            return Some((view.id.clone(), format!("{} {}", view.id.name, ports::undetectable_route(&view.spec)?)));
+        }
         let sockets: Vec<SocketAddr> =
             listeners.get(task.id.as_str())?.values.iter().flat_map(|address| address.parse()).collect();
-        let mismatch = view.ports.iter().find_map(|port| ports::mismatch(port, &sockets, task.is_up()))?;
+        let mismatch = view.ports.iter().find_map(|port| ports::mismatch(port, &sockets, task.is_up()));
+        let mismatch = mismatch.or_else(|| ports::http_mismatch(&view.spec, &task.status, &sockets))?;
         Some((view.id.clone(), format!("{} {mismatch}", view.id.name)))
     });
     mismatches.collect()

@@ -69,7 +69,10 @@ pub struct Assignment {
     /// there is none, on one that its image exposes. `None`: it is up when it runs, and its sockets are not observed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listen_ports: Option<BTreeSet<u16>>,
-    /// The service's `expose`.
+    /// A route of the service names no port, so the agent reports all TCP ports on which the replica listens.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub detects_route_port: bool,
+    /// The service's `expose`, and the ports that its `x-route` and `x-balance` name.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub exposed: BTreeSet<ExposedPort>,
     /// Set for a replacement, until it is up.
@@ -160,6 +163,7 @@ impl Assignment {
             exposed: BTreeSet::new(),
             awaited_listeners: None,
             update_retries: None,
+            detects_route_port: false,
             handling: None,
             pinned_sources: BTreeSet::new(),
         }

@@ -4,7 +4,12 @@ use std::{collections::BTreeSet, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{collect::CollectBTree, id::Version, published_port::PublishedPort, spec::ExposedPort};
+use crate::{
+    collect::CollectBTree,
+    id::Version,
+    published_port::PublishedPort,
+    spec::{ExposedPort, HTTP_PORT, Protocol},
+};
 
 /// How long any replica may take to listen. A replacement also gets twice the time that its predecessor took.
 pub const LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,6 +31,9 @@ pub struct Listeners {
     /// The other TCP ports of its image's `EXPOSE` on which it listens.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub image_ports: BTreeSet<ExposedPort>,
+    /// Its lowest TCP ports, declared or not. Empty unless the assignment has `detects_route_port`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub tcp_ports: BTreeSet<u16>,
 }
 
 /// The last task that was up in a replica's place.
@@ -53,6 +61,25 @@ pub struct AwaitedListeners {
     /// Otherwise it may be a worker that shares a server's image, and only `ports` say where it will listen.
     #[serde(default)]
     pub has_same_command: bool,
+}
+
+impl Listeners {
+    /// The candidates for a route that names no port: the `declared` ports on which it listens, else those of `EXPOSE`,
+    /// else all. Port 80 is preferred among them.
+    pub fn route_ports(&self, declared: &BTreeSet<u16>) -> BTreeSet<u16> {
+        let tcp = |ports: &BTreeSet<ExposedPort>| {
+            ports.iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.port).collect_set()
+        };
+        let all = &tcp(&self.ports) | &self.tcp_ports;
+        let mut tiers = [&all & declared, tcp(&self.image_ports), all].into_iter();
+        let ports = tiers.find(|ports| !ports.is_empty()).unwrap_or_default();
+        if ports.contains(&HTTP_PORT) { BTreeSet::from([HTTP_PORT]) } else { ports }
+    }
+}
+
+/// `None`: there is none, or there are several.
+pub fn only_port(ports: &BTreeSet<u16>) -> Option<u16> {
+    ports.first().copied().filter(|_| ports.len() == 1)
 }
 
 impl Predecessor {
@@ -127,6 +154,20 @@ mod tests {
         assert_eq!(awaited(&[(8081, 3000, Tcp)], &[]), "");
         let undeclared = predecessor(None).awaited_by(&[], &BTreeSet::new(), true);
         assert_eq!(undeclared.image_ports, predecessor(None).listeners.ports);
+    }
+
+    #[test]
+    fn a_route_prefers_declared_ports_then_those_of_the_image_then_port_80() {
+        let candidates = |declared: &[u16], of_image: &[u16], all: &[u16]| {
+            let image_ports = of_image.iter().map(|&port| ExposedPort { port, protocol: Tcp }).collect();
+            let listeners = Listeners { image_ports, tcp_ports: all.iter().copied().collect(), ..Listeners::default() };
+            Vec::from_iter(listeners.route_ports(&declared.iter().copied().collect()))
+        };
+        assert_eq!(candidates(&[3000, 3001], &[8000], &[80, 3000, 8000]), [3000]);
+        assert_eq!(candidates(&[], &[8000], &[80, 8000]), [8000]);
+        assert_eq!(candidates(&[], &[], &[80, 9100]), [80]);
+        assert_eq!(candidates(&[], &[], &[3000, 9100]), [3000, 9100]);
+        assert!(candidates(&[3000, 3001], &[], &[]).is_empty());
     }
 
     #[test]

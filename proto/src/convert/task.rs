@@ -247,19 +247,27 @@ twin_enum!(wire::Handling, Handling, "handling", {
 });
 
 impl From<Listeners> for wire::Listeners {
-    fn from(Listeners { ports, any, start_time, image_ports }: Listeners) -> Self {
+    fn from(Listeners { ports, any, start_time, image_ports, tcp_ports }: Listeners) -> Self {
         let [ports, image_ports] = [ports, image_ports].map(|ports| ports.iter().map(ToString::to_string).collect());
-        Self { ports, any, start_time: start_time.map(micros), image_ports }
+        Self {
+            ports,
+            any,
+            start_time: start_time.map(micros),
+            image_ports,
+            tcp_ports: tcp_ports.into_iter().map(u32::from).collect(),
+        }
     }
 }
 
 impl TryFrom<wire::Listeners> for Listeners {
     type Error = ConvertError;
     fn try_from(
-        wire::Listeners { ports, any, start_time, image_ports }: wire::Listeners,
+        wire::Listeners { ports, any, start_time, image_ports, tcp_ports }: wire::Listeners,
     ) -> Result<Self, ConvertError> {
         let (ports, image_ports) = (exposed_ports("ports", &ports)?, exposed_ports("image_ports", &image_ports)?);
-        Ok(Self { ports, any, start_time: start_time.map(Duration::from_micros), image_ports })
+        let tcp_ports =
+            tcp_ports.into_iter().map(|number| super::port("tcp_ports", number)).collect::<Result<_, _>>()?;
+        Ok(Self { ports, any, start_time: start_time.map(Duration::from_micros), image_ports, tcp_ports })
     }
 }
 

@@ -175,6 +175,7 @@ fn a_diff_turns_one_set_into_the_other() {
             has_same_command: true,
         }),
         update_retries: Some(1),
+        detects_route_port: true,
         handling: Some(roster_model::task::Handling::KeepTraffic),
         pinned_sources: ["/srv".into()].into(),
         task: id.parse::<TaskId>().unwrap(),

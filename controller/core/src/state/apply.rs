@@ -30,6 +30,7 @@ mod repair;
 mod restart;
 mod rollback;
 mod rollout;
+mod routes;
 mod runs;
 mod security;
 mod snapshots;

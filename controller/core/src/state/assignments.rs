@@ -131,6 +131,7 @@ impl ClusterState {
             exposed: BTreeSet::new(),
             awaited_listeners: None,
             update_retries: None,
+            detects_route_port: false,
             handling: None,
             pinned_sources: BTreeSet::new(),
         })

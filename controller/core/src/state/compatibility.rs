@@ -5,6 +5,7 @@ use std::{ops::RangeInclusive, sync::Arc};
 use roster_model::{
     cause::{Cause, RejectReason, Rejection, StopReason},
     fault::What,
+    feature::Feature,
     spec::{ServiceSpec, TaskSpec},
     task::{Desired, PastRuns},
 };
@@ -100,6 +101,7 @@ impl ClusterState {
             (self.needs_convergence(), CONVERGENCE),
             (self.services.values().any(|service| service.spec.unlimited_pids), UNLIMITED_PIDS),
             (self.needs_metrics(), METRICS),
+            (self.needs_proxy(), needed_for(Feature::Proxy)),
             (needs_snapshots, SNAPSHOTS),
             (needs_fallback, FALLBACK),
             (needs_replaced_certificates, REPLACED_CERTIFICATES),
@@ -151,6 +153,23 @@ impl ClusterState {
             service.spec.uses_metrics()
                 || service.rollout.earlier.as_ref().is_some_and(|earlier| earlier.spec.uses_metrics())
         })
+    }
+
+    fn needs_proxy(&self) -> bool {
+        let in_services = self.services.values().any(|service| {
+            service.spec.uses_proxy()
+                || service.rollout.earlier.as_ref().is_some_and(|earlier| earlier.spec.uses_proxy())
+        });
+        in_services
+            || self.tasks.values().any(|task| {
+                let of_predecessor = task.predecessor.as_ref().map(|last| &last.listeners);
+                task.status
+                    .listeners
+                    .as_deref()
+                    .into_iter()
+                    .chain(of_predecessor)
+                    .any(|known| !known.tcp_ports.is_empty())
+            })
     }
 
     fn needs_convergence(&self) -> bool {

@@ -65,3 +65,6 @@ pub const MAX_REVOKED: usize = 4_096;
 
 /// CAs trusted at the same time: the signing one, and those being rotated out.
 pub const MAX_AUTHORITIES: usize = 4;
+
+/// The URLs of `x-route` in the cluster. Every node gets all of them.
+pub const MAX_TOTAL_ROUTES: usize = 2000;

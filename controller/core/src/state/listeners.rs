@@ -7,8 +7,8 @@ use roster_model::{
     cause::StopReason,
     collect::CollectBTree,
     id::{ServiceId, Slot, Version},
-    listeners::{Listeners, Predecessor},
-    spec::{FailureAction, NetworkMode, Protocol, TaskSpec},
+    listeners::{AwaitedListeners, Listeners, Predecessor, only_port},
+    spec::{ExposedPort, FailureAction, NetworkMode, Protocol, ServiceSpec, TaskSpec},
     task::{Desired, Task},
 };
 use serde::{Deserialize, Serialize};
@@ -67,13 +67,15 @@ impl ClusterState {
         }
     }
 
-    /// Whether a replica serves a published port that this spec publishes too.
-    pub(super) fn serves_port_of(&self, service: &ServiceId, spec: &TaskSpec) -> bool {
+    /// Whether a replica serves a port that this spec publishes too, or that its proxies may send requests to.
+    pub(super) fn serves_port_of(&self, service: &ServiceId, spec: &ServiceSpec) -> bool {
+        let is_proxied = !spec.routes.is_empty() || !spec.named_http_ports().is_empty();
         self.tasks_of(service).filter(|task| task.is_up()).filter_map(|task| self.as_predecessor(task)).any(|run| {
-            spec.ports.iter().any(|port| {
-                run.published.iter().any(|served| Some(served.port) == port.published)
-                    || run.listeners.ports.iter().any(|served| served.port == port.target)
-            })
+            is_proxied && run.listeners.any
+                || spec.task.ports.iter().any(|port| {
+                    run.published.iter().any(|served| Some(served.port) == port.published)
+                        || run.listeners.ports.iter().any(|served| served.port == port.target)
+                })
         })
     }
 
@@ -125,6 +127,8 @@ impl ClusterState {
         }
         assignment.listen_ports = Some(first_start_ports(service, assignment));
         assignment.exposed.clone_from(&service.spec.expose);
+        assignment.exposed.extend(service.spec.named_http_ports().into_iter().map(tcp));
+        assignment.detects_route_port = service.spec.detects_route_port();
         let Some(predecessor) = &task.predecessor else { return };
         let earlier = service.specs.get(&predecessor.version);
         if service.rollout.is_forced && earlier != self.task_spec(task) {
@@ -137,6 +141,7 @@ impl ClusterState {
             !predecessor.listeners.ports.is_empty() && assignment.ports.is_empty() && assignment.exposed.is_empty();
         // With another command and without its ports, a server has become a worker.
         awaited.any &= awaited.has_same_command || !has_dropped_ports;
+        await_route_ports(&service.spec, predecessor, is_update, &mut awaited);
         assignment.awaited_listeners = Some(awaited);
     }
 }
@@ -159,9 +164,34 @@ impl Service {
     /// Whether its tasks would wait for other listeners than those of `other`.
     pub(super) fn awaits_other_listeners(&self, other: &Self) -> bool {
         self.spec.expose != other.spec.expose
+            || self.spec.named_http_ports() != other.spec.named_http_ports()
+            || self.spec.detects_route_port() != other.spec.detects_route_port()
             || self.spec.update.failure_action != other.spec.update.failure_action
             || self.rollout.is_forced != other.rollout.is_forced
     }
+}
+
+/// A route is like a published host port: if it was served, an update must serve it too, also from another port.
+fn await_route_ports(spec: &ServiceSpec, predecessor: &Predecessor, is_update: bool, awaited: &mut AwaitedListeners) {
+    if spec.routes.is_empty() {
+        return;
+    }
+    let (declared, listeners) = (spec.declared_tcp_ports(&spec.task), &predecessor.listeners);
+    let detected = only_port(&listeners.route_ports(&declared));
+    if (detected.is_some() || !listeners.ports.is_empty()) && awaited.ports.is_empty() {
+        // A program with several ports may open another one first, which would be taken for the route's.
+        let expected = only_port(&declared).or(detected.filter(|_| listeners.tcp_ports.len() > 1));
+        awaited.ports.extend(spec.routes.iter().filter_map(|route| route.port.or(expected)).map(tcp));
+        awaited.any = true;
+        awaited.is_required = is_update;
+        if is_update {
+            awaited.timeout = predecessor.timeout();
+        }
+    }
+}
+
+fn tcp(port: u16) -> ExposedPort {
+    ExposedPort { port, protocol: Protocol::Tcp }
 }
 
 fn checksum(spec: &TaskSpec) -> Option<u32> {
@@ -171,9 +201,9 @@ fn checksum(spec: &TaskSpec) -> Option<u32> {
 
 fn first_start_ports(service: &Service, assignment: &Assignment) -> BTreeSet<u16> {
     let published = assignment.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
-    let published = published.map(|port| port.target).collect_set();
-    if !published.is_empty() {
-        return published;
+    let served = published.map(|port| port.target).chain(service.spec.named_http_ports()).collect_set();
+    if !served.is_empty() {
+        return served;
     }
     service.spec.expose.iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.port).collect_set()
 }

@@ -29,6 +29,7 @@ mod networks;
 mod nodes;
 mod readiness;
 mod rollouts;
+mod routes;
 mod stable_addresses;
 mod subnets;
 

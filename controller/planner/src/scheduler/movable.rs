@@ -68,9 +68,8 @@ pub(crate) fn fixed(state: &ClusterState, service: &Service) -> Option<&'static 
 }
 
 fn is_server(state: &ClusterState, service: &Service) -> bool {
-    let spec = service.task_spec();
     let serves = |task: &Arc<Task>| task.status.is_listening || task.status.is_confirmed();
-    !spec.ports.is_empty() || !service.spec.expose.is_empty() || state.tasks_of(&service.id).any(serves)
+    service.spec.expects_clients() || !service.spec.expose.is_empty() || state.tasks_of(&service.id).any(serves)
 }
 
 /// A read-only bind mount counts too, because another node may lack its files.

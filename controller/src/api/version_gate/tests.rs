@@ -144,3 +144,34 @@ fn sent_files_need_controllers_that_store_them() {
     assert!(refused.message().contains("does not know sent_files"), "{refused}");
     known_to_all(&cluster(protocol), stack).expect("accepted");
 }
+
+#[test]
+fn the_proxy_needs_every_controller_and_node() {
+    let service = ServiceSpec { balance: Some(Default::default()), ..ServiceSpec::of_image("hello:1", 1) };
+    let stack = StackSpec::of_services("shop".parse().unwrap(), [("web".parse().unwrap(), service)].into());
+    let protocol = needed_for(Feature::Proxy);
+    let refusal = |state: &ClusterState| known_to_all(state, stack.clone()).unwrap_err().message().to_owned();
+    assert!(refusal(&cluster(protocol - 1)).starts_with("controller c1"));
+
+    let mut state = cluster(protocol);
+    let apply = |state: &mut ClusterState, command| {
+        let entry = Entry::new(Timestamp(1), command);
+        assert_eq!(state.apply(Version(state.version.0 + 1), &entry).outcome, Outcome::Applied);
+    };
+    let mut deployed = state.clone();
+    let stack_to_put = known_to_all(&state, stack.clone()).unwrap();
+    apply(
+        &mut deployed,
+        Command::PutStack { stack: stack_to_put, prune: false, base: None, record: None, found: Default::default() },
+    );
+    assert_eq!(*deployed.joinable_protocols(&(1..=protocol)).start(), protocol);
+
+    let node: NodeId = "old".parse().unwrap();
+    let register = Command::RegisterNode { node: node.clone(), description: Default::default() };
+    apply(&mut state, register.clone());
+    assert!(refusal(&state).ends_with("upgrade old first"));
+    apply(&mut state, Command::SetNodesDown { nodes: [node].into() });
+    assert!(refusal(&state).ends_with("`rctl node rm old`"));
+    apply(&mut deployed, register);
+    known_to_all(&deployed, stack).expect("it has the key already");
+}

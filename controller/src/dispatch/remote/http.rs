@@ -4,19 +4,25 @@ use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
     collect::CollectBTree,
     remote::{HttpRouting, HttpService},
+    spec::Route,
 };
 
 pub(super) fn routing(state: &ClusterState) -> HttpRouting {
     let services = state.services.values().filter(|service| service.spec.uses_proxy());
-    let services = services.map(|service| (service.id.clone(), http_service(state, service))).collect_map();
+    let mut routes = state.served_routes();
+    let services = services
+        .map(|service| {
+            (service.id.clone(), http_service(state, service, routes.remove(&service.id).unwrap_or_default()))
+        })
+        .collect_map();
     HttpRouting { services, ..HttpRouting::default() }
 }
 
-fn http_service(state: &ClusterState, service: &Service) -> HttpService {
+fn http_service(state: &ClusterState, service: &Service, routes: Vec<Route>) -> HttpService {
     let spec = &service.spec;
-    let (balance, routes) = (spec.balance.clone(), spec.routes.clone());
+    let balance = spec.balance.clone();
     let mut http = HttpService { balance, routes, affinity: spec.affinity, ..HttpService::default() };
-    if spec.routes.iter().any(|route| route.port.is_none()) {
+    if spec.detects_route_port() {
         let tasks = state.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
         http.detected_ports = tasks.filter_map(|task| Some((task.id.clone(), state.route_port(task)?))).collect_map();
     }

@@ -1,14 +1,21 @@
-//! Compares a published port with the sockets that a replica listens on. Pure.
+//! Compares a published or proxied port with the sockets that a replica listens on. Pure.
 
 use std::{
     collections::BTreeSet,
     net::{Ipv4Addr, SocketAddr},
 };
 
-use roster_model::{assignment::PublishedPort, spec::Protocol};
+use roster_model::{
+    assignment::PublishedPort,
+    collect::CollectBTree,
+    listeners::{Listeners, only_port},
+    spec::{Protocol, ServiceSpec},
+    task::TaskStatus,
+};
 
 /// The agent's DNS server listens on this address in every container.
 const DNS_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+const SET_PORT: &str = "set `port` in `x-route`, as in `{url: URL, port: 8000}`";
 
 /// Why connections to the port fail, as the rest of a sentence about the service.
 pub(super) fn mismatch(port: &PublishedPort, sockets: &[SocketAddr], is_up: bool) -> Option<String> {
@@ -40,9 +47,78 @@ pub(super) fn mismatch(port: &PublishedPort, sockets: &[SocketAddr], is_up: bool
     }
 }
 
+/// Why the requests of `x-route` or `x-balance` do not reach the replica, as the rest of a sentence about the service.
+pub(super) fn http_mismatch(spec: &ServiceSpec, status: &TaskStatus, sockets: &[SocketAddr]) -> Option<String> {
+    let sockets = sockets.iter().filter(|socket| socket.ip() != DNS_SERVER);
+    let (local, reachable): (Vec<SocketAddr>, Vec<_>) =
+        sockets.partition(|socket| socket.ip().to_canonical().is_loopback());
+    let reachable = reachable.iter().map(SocketAddr::port).collect_set();
+    let only_local =
+        |socket| format!("listens only on {socket}, which gets no requests; make the program listen on 0.0.0.0");
+    let (declared, mut needed) = (spec.declared_tcp_ports(&spec.task), spec.named_http_ports());
+    if spec.detects_route_port() {
+        let reported = status.listeners.as_deref().cloned().unwrap_or_default();
+        let candidates = Listeners { tcp_ports: reachable.clone(), ..reported }.route_ports(&declared);
+        match (only_port(&declared).or(only_port(&candidates)), local.first()) {
+            (Some(port), _) => _ = needed.insert(port),
+            _ if !candidates.is_empty() => {
+                let ports = port_list(&candidates);
+                return Some(format!("listens on ports {ports}, so its route has no port; {SET_PORT}"));
+            }
+            (None, Some(socket)) => return Some(only_local(socket)),
+            _ => {
+                return status
+                    .is_up()
+                    .then(|| "listens on no TCP port, so its route has none; check its command".to_owned());
+            }
+        }
+    }
+    let port = *needed.difference(&reachable).next()?;
+    if let Some(socket) = local.iter().find(|socket| socket.port() == port) {
+        return Some(only_local(socket));
+    }
+    if reachable.is_empty() {
+        return status.is_up().then(|| format!("does not listen on port {port}; check its command"));
+    }
+    let yet = if status.is_up() { "" } else { " yet" };
+    let is_balanced = spec.balance.as_ref().is_some_and(|balance| balance.ports.contains(&port));
+    let help = if is_balanced { "check `ports` in `x-balance`" } else { SET_PORT };
+    Some(format!("does not listen on port {port}{yet}, only on {}; {help}", port_list(&reachable)))
+}
+
+/// The problem of a route without a port if the replica's sockets are not visible.
+pub(super) fn undetectable_route(spec: &ServiceSpec) -> Option<String> {
+    let is_unknown = spec.detects_route_port() && only_port(&spec.declared_tcp_ports(&spec.task)).is_none();
+    is_unknown.then(|| format!("has a `runtime` that hides its ports, so its route has none; {SET_PORT}"))
+}
+
+fn port_list(ports: &BTreeSet<u16>) -> String {
+    Vec::from_iter(ports.iter().map(u16::to_string)).join(", ")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_route_that_reaches_no_port_is_explained() {
+        use roster_model::{spec::Route, task::TaskState, time::Timestamp};
+        let text = |port, sockets: &[&str]| {
+            let routes = vec![Route { port, ..Route::parse("http://a.example").unwrap() }];
+            let spec = ServiceSpec { routes, ..ServiceSpec::of_image("app", 1) };
+            let sockets = Vec::from_iter(sockets.iter().map(|socket| socket.parse().unwrap()));
+            http_mismatch(&spec, &TaskStatus::new(TaskState::Running, Timestamp(1)), &sockets)
+        };
+        assert_eq!(text(None, &["[::]:3000", "127.0.0.1:9229", "127.0.0.11:53"]), None);
+        for (port, sockets, start) in [
+            (None, &["0.0.0.0:3000", "0.0.0.0:9100"][..], "listens on ports 3000, 9100, so"),
+            (None, &["127.0.0.1:3000"], "listens only on 127.0.0.1:3000"),
+            (None, &["127.0.0.11:53"], "listens on no TCP port"),
+            (Some(80), &["0.0.0.0:3000"], "does not listen on port 80, only on 3000; set `port`"),
+        ] {
+            assert!(text(port, sockets).unwrap().starts_with(start), "{sockets:?}");
+        }
+    }
 
     #[test]
     fn each_mismatch_is_named() {

@@ -6,8 +6,8 @@ use std::{collections::BTreeSet, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use super::{FileId, FileKind, ServiceSpec};
-use crate::id::FileName;
+use super::{FileId, FileKind, Protocol, ServiceSpec, TaskSpec};
+use crate::{collect::CollectBTree, id::FileName};
 
 /// The host ports on which every node serves routes.
 pub const HTTP_PORT: u16 = 80;
@@ -41,6 +41,24 @@ impl RequestBalancing {
     }
 }
 
+impl fmt::Display for RequestBalancing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match Vec::from_iter(self.ports.iter().map(u16::to_string)).join(", ") {
+            ports if ports.is_empty() => f.write_str("requests"),
+            ports => write!(f, "requests on port {ports}"),
+        }
+    }
+}
+
+impl Route {
+    /// The URL, with the port and the certificate if it names them.
+    pub fn describe(&self) -> String {
+        let port = self.port.map(|port| format!(" to port {port}")).unwrap_or_default();
+        let certificate = self.certificate.as_ref().map(|secret| format!(" with the certificate {secret}"));
+        format!("{self}{port}{}", certificate.unwrap_or_default())
+    }
+}
+
 impl fmt::Display for Route {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}://{}{}", if self.https { "https" } else { "http" }, self.host, self.path)
@@ -53,6 +71,29 @@ impl ServiceSpec {
         let certificates = self.routes.iter().filter_map(|route| route.certificate.clone());
         let certificates = certificates.map(|name| FileId { kind: FileKind::Secret, name });
         self.task.files.iter().map(|mount| mount.file.clone()).chain(certificates)
+    }
+
+    /// Whether a route names no container port.
+    pub fn detects_route_port(&self) -> bool {
+        self.routes.iter().any(|route| route.port.is_none())
+    }
+
+    /// The container ports that `x-route` and `x-balance` name.
+    pub fn named_http_ports(&self) -> BTreeSet<u16> {
+        let balanced = self.balance.iter().flat_map(|balance| &balance.ports).copied();
+        self.routes.iter().filter_map(|route| route.port).chain(balanced).collect_set()
+    }
+
+    /// The TCP ports of its `expose`, and those that one of its task specs publishes.
+    pub fn declared_tcp_ports(&self, task: &TaskSpec) -> BTreeSet<u16> {
+        let exposed = self.expose.iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.port);
+        let published = task.ports.iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.target);
+        exposed.chain(published).collect_set()
+    }
+
+    /// Whether it publishes a port, has a route or names a balanced port, as only a server does.
+    pub fn expects_clients(&self) -> bool {
+        !self.task.ports.is_empty() || !self.routes.is_empty() || !self.named_http_ports().is_empty()
     }
 
     pub fn uses_proxy(&self) -> bool {

@@ -88,12 +88,10 @@ pub(super) fn map(spec: &ServiceSpec) -> Mapping {
     out
 }
 
-fn balance_entry(RequestBalancing { ports }: &RequestBalancing) -> Entry {
-    if ports.is_empty() {
-        return Entry::new("requests", "requests");
-    }
-    let list = ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
-    Entry::new(json!({"mode": "requests", "ports": ports}), format!("requests on port {list}"))
+fn balance_entry(balance: &RequestBalancing) -> Entry {
+    let RequestBalancing { ports } = balance;
+    let document = if ports.is_empty() { json!("requests") } else { json!({"mode": "requests", "ports": ports}) };
+    Entry::new(document, balance.to_string())
 }
 
 fn route_entry(route: &Route) -> Entry {
@@ -101,16 +99,14 @@ fn route_entry(route: &Route) -> Entry {
     if route.port.is_none() && route.certificate.is_none() {
         return Entry::new(url.clone(), url);
     }
-    let (mut document, mut text) = (json!({"url": url}), url);
+    let mut document = json!({"url": url});
     if let Some(port) = route.port {
         document["port"] = json!(port);
-        text += &format!(" to port {port}");
     }
     if let Some(secret) = &route.certificate {
         document["certificate"] = json!(secret);
-        text += &format!(" with the certificate {secret}");
     }
-    Entry::new(document, text)
+    Entry::new(document, route.describe())
 }
 
 fn put_mode(out: &mut Mapping, mode: Mode, job: bool) {

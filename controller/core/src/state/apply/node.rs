@@ -448,6 +448,15 @@ fn listeners(state: &ClusterState, task: &Task, reported: &TaskStatus) -> Option
             }
             Some(listeners)
         }
+        // A running container's service may have got new routes, whose ports the agent has only now looked for.
+        Some(listeners) if state.services.get(&task.service).is_some_and(|service| service.spec.uses_proxy()) => {
+            let mut merged = known.clone()?;
+            merged.ports.extend(&listeners.ports);
+            if !listeners.tcp_ports.is_empty() {
+                merged.tcp_ports.clone_from(&listeners.tcp_ports);
+            }
+            Some(merged)
+        }
         _ => known.clone(),
     }
 }

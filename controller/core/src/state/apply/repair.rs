@@ -109,7 +109,7 @@ impl Edit<'_> {
     }
 }
 
-/// Whether the service is meant to keep running. With a one-shot's restart policy, it must publish a port or have served.
+/// Whether the service is meant to keep running. With a one-shot's restart policy, it must expect clients or have served.
 /// `expose` or a healthcheck is not enough, because one-shots often share those keys with a server.
 fn is_server(state: &ClusterState, service: &Service) -> bool {
     let (spec, mut tasks) = (&service.spec, state.tasks_of(&service.id));
@@ -118,7 +118,7 @@ fn is_server(state: &ClusterState, service: &Service) -> bool {
             || task.status.listeners.as_ref().is_some_and(|listeners| listeners.any)
             || task.predecessor.as_ref().is_some_and(|predecessor| predecessor.listeners.any)
     };
-    let serves = !spec.task.ports.is_empty() || tasks.any(has_served);
+    let serves = spec.expects_clients() || tasks.any(has_served);
     state.may_be_server(service)
         && (spec.restart.condition == RestartCondition::Always || serves && !state.has_completed(&service.id))
 }

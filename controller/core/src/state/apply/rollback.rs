@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
     cause::Cause,
+    collect::CollectBTree,
     event::Action,
     id::{ServiceId, TaskId, VolumeName},
     report::{RolledBack, Undone},
@@ -66,7 +67,8 @@ impl Edit<'_> {
         };
         let rollout = Rollout { rolled_back: Some(rolled_back), ..Rollout::default() };
         let whole = self.state.clone();
-        let message = match self.go_back(&service, earlier, rollout) {
+        let back = self.go_back(&service, earlier, rollout);
+        let message = match back.and_then(|()| self.refuse_route_conflicts(&BTreeSet::from([id.clone()]))) {
             Ok(()) => format!("{id} is rolled back, for {name} failed"),
             // The rollback is refused, for example because a former address was reassigned. The service stays as it is.
             Err(refusal) => {
@@ -108,6 +110,7 @@ impl Edit<'_> {
         if let (true, Some(first)) = (these.is_empty(), services.first()) {
             return Err(Refusal::NothingToUndo(first.clone()));
         }
+        let touched = these.iter().cloned().collect_set();
         for id in these {
             let Some(service) = self.state.services.get(&id).cloned() else { continue };
             let Some(earlier) = &service.rollout.earlier else { continue };
@@ -120,6 +123,7 @@ impl Edit<'_> {
             });
             self.drop_unused_specs(&id);
         }
+        self.refuse_route_conflicts(&touched)?;
         self.refuse_beyond_limits()
     }
 

@@ -67,11 +67,11 @@ impl Edit<'_> {
         let canary_failed = rollout.canary_failed && canary && same_task;
         let is_serving = found.supports_convergence
             && !same_task
-            && self.state.serves_port_of(&before.id, &spec.task)
+            && self.state.serves_port_of(&before.id, spec)
             && !self.state.has_completed(&before.id);
         let replaces_server = earlier.is_some()
             && !spec.restart.condition.restarts(true)
-            && !spec.task.ports.is_empty()
+            && spec.expects_clients()
             && (is_serving || rollout.replaces_server && (same_task || is_unproven));
         let retries = if !same_task {
             Retries::default()

@@ -60,6 +60,7 @@ impl Edit<'_> {
         }
         self.declare_volume_templates(stack);
         self.note_kept_volumes(stack);
+        self.refuse_route_conflicts(&touched)?;
         self.decide_ports(&touched)?;
         self.connect(&touched)?;
         self.refuse_beyond_limits()?;
@@ -246,8 +247,7 @@ impl Edit<'_> {
     pub(super) fn decide_ports(&mut self, touched: &BTreeSet<ServiceId>) -> Result<(), Refusal> {
         let mut taken = Taken::default();
         for service in self.state.services.values() {
-            let is_released = service.removing || service.container.is_some() && self.state.is_stopped(service);
-            if !is_released && !touched.contains(&service.id) {
+            if !self.has_released_ports(service) && !touched.contains(&service.id) {
                 service.ports.iter().try_for_each(|port| taken.hold(&service.id, port))?;
             }
         }
@@ -269,7 +269,11 @@ impl Edit<'_> {
             next.ports = ports;
             self.put_service(next);
         }
-        Ok(())
+        self.refuse_route_port_conflicts(touched)
+    }
+
+    pub(super) fn has_released_ports(&self, service: &Service) -> bool {
+        service.removing || service.container.is_some() && self.state.is_stopped(service)
     }
 
     /// A port conflict names services by their IDs, which do not tell users which containers are meant.

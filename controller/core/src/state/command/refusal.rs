@@ -201,6 +201,22 @@ pub enum Refusal {
     SnapshotOutdated,
     #[error("{0}")]
     Limit(String),
+    #[error(
+        "service {service} cannot use the host name {host}, which belongs to the stack {stack}: choose another name, or remove it from `x-route` of {holder} first", stack = .holder.stack
+    )]
+    HostNameTaken { service: ServiceId, host: String, holder: ServiceId },
+    #[error(
+        "service {service} cannot serve {url}: service {holder} serves {other_url}, and a host name has one certificate and one service for each path; apply both services together, or with --prune if one was renamed"
+    )]
+    RouteConflict { service: ServiceId, url: String, holder: ServiceId, other_url: String },
+    #[error(
+        "service {service} cannot serve {url}: routes need port {port}/tcp of every host, which {publisher} publishes; move that to another port, or remove it"
+    )]
+    RoutePortTaken { service: ServiceId, url: String, port: u16, publisher: String },
+    #[error(
+        "{publisher} cannot publish port {port}/tcp: it serves routes, such as {url} of service {service}; choose another port, or use `x-route` instead"
+    )]
+    PortServesRoutes { publisher: String, port: u16, service: ServiceId, url: String },
 }
 
 fn busy(tasks: &usize) -> String {

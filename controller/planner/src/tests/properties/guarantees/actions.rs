@@ -225,6 +225,10 @@ fn spec(service: &str, app: App, policy: Policy) -> ServiceSpec {
     let mut spec = ServiceSpec::of_image(app.image(), replicas);
     spec.task.networks = vec![connection("large")];
     spec.expose.insert(PORT);
+    if matches!(service, "web" | "worker") {
+        spec.balance = Some(Default::default());
+        spec.routes = vec![roster_model::spec::Route::parse(&format!("http://shop.example/{service}")).unwrap()];
+    }
     let probe = Healthcheck { test: HealthTest::Shell("probe".to_owned()), ..Healthcheck::default() };
     spec.task.healthcheck = (!matches!(service, "worker" | "exporter" | "migration")).then_some(probe);
     spec.task.resources.reservations.memory = (app == App::FitsNowhere).then_some(1 << 40);

@@ -1,0 +1,81 @@
+//! What routes own: their host names and URLs, and the host ports on which they are served.
+//!
+//! Like a published port, a route stays with a stopped service, and is free as soon as its service is being removed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use roster_model::{
+    id::ServiceId,
+    spec::{HTTP_PORT, HTTPS_PORT, Protocol, Route},
+};
+
+use super::Edit;
+use crate::state::{MAX_TOTAL_ROUTES, command::Refusal};
+
+impl Edit<'_> {
+    /// The routes of the services that stay. Those of the `touched` ones come last, so that refusals blame them.
+    fn held_routes(&self, touched: &BTreeSet<ServiceId>) -> Vec<(&ServiceId, &Route)> {
+        let mut routes = Vec::new();
+        for service in self.state.services.values().filter(|service| !service.removing) {
+            routes.extend(service.spec.routes.iter().map(|route| (&service.id, route)));
+        }
+        routes.sort_by_key(|(id, _)| touched.contains(id));
+        routes
+    }
+
+    /// Call this after all services have their new specs, so that a route can move between them.
+    pub(super) fn refuse_route_conflicts(&self, touched: &BTreeSet<ServiceId>) -> Result<(), Refusal> {
+        let routes = self.held_routes(touched);
+        if routes.len() > MAX_TOTAL_ROUTES {
+            let count = routes.len();
+            let text =
+                format!("the cluster would have {count} routes, {MAX_TOTAL_ROUTES} are allowed: remove some first");
+            return Err(Refusal::Limit(text));
+        }
+        let mut by_host: BTreeMap<&str, Vec<(&ServiceId, &Route)>> = BTreeMap::new();
+        for (service, route) in routes {
+            let earlier = by_host.entry(&route.host).or_default();
+            for &(holder, other) in earlier.iter().filter(|_| touched.contains(service)) {
+                if holder.stack != service.stack {
+                    let (service, host, holder) = (service.clone(), route.host.clone(), holder.clone());
+                    return Err(Refusal::HostNameTaken { service, host, holder });
+                }
+                if route.check_beside(other).is_err() {
+                    let (url, other_url) = (route.to_string(), other.to_string());
+                    return Err(Refusal::RouteConflict {
+                        service: service.clone(),
+                        url,
+                        holder: holder.clone(),
+                        other_url,
+                    });
+                }
+            }
+            earlier.push((service, route));
+        }
+        Ok(())
+    }
+
+    /// Routes are served on all addresses of every host, so they conflict with every binding of their ports.
+    pub(super) fn refuse_route_port_conflicts(&self, touched: &BTreeSet<ServiceId>) -> Result<(), Refusal> {
+        let routes = self.held_routes(touched);
+        for port in [HTTP_PORT, HTTPS_PORT] {
+            let Some(&(routed, route)) = routes.iter().find(|(_, route)| port == HTTP_PORT || route.https) else {
+                continue;
+            };
+            let publisher = self.state.services.values().find(|service| {
+                service.ports.iter().any(|own| (own.published, own.protocol) == (port, Protocol::Tcp))
+                    && (touched.contains(&service.id) || !self.has_released_ports(service))
+            });
+            let Some(publisher) = publisher else { continue };
+            let title =
+                if publisher.container.is_some() { publisher.title() } else { format!("service {}", publisher.id) };
+            let (service, url) = (routed.clone(), route.to_string());
+            return Err(if touched.contains(&publisher.id) {
+                Refusal::PortServesRoutes { publisher: title, port, service, url }
+            } else {
+                Refusal::RoutePortTaken { service, url, port, publisher: title }
+            });
+        }
+        Ok(())
+    }
+}
