@@ -94,9 +94,11 @@ async fn warn_of_closed_ports(client: &Client, seen: &Seen, mut warned: BTreeSet
         Some(Cause::NotReady { reason }) => Some((task.service.clone(), format!("{}: {reason}", task.name()))),
         _ => None,
     });
-    let exited = seen.services.iter().filter(|view| view.finished > 0 && !view.ports.is_empty() && !view.spec.is_job());
-    let exited = exited.map(|ServiceView { id, .. }| {
-        (id.clone(), format!("{id} publishes a port, but has exited with code 0: `rctl restart {id}` runs it again"))
+    let exited =
+        seen.services.iter().filter(|view| view.finished > 0 && view.spec.expects_clients() && !view.spec.is_job());
+    let exited = exited.map(|ServiceView { id, ports, .. }| {
+        let role = if ports.is_empty() { "is meant to serve HTTP" } else { "publishes a port" };
+        (id.clone(), format!("{id} {role}, but has exited with code 0: `rctl restart {id}` runs it again"))
     });
     for (service, warning) in mismatches.into_iter().chain(overdue).chain(exited) {
         if warned.insert(service) {

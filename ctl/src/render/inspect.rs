@@ -54,6 +54,10 @@ pub fn service(view: &ServiceView, tasks: &[Task], now: Timestamp) -> String {
         line(&mut out, "Metric", format!("{name}: {:?}", probe.command));
     }
     line(&mut out, "Ports", if view.ports.is_empty() { "none".to_owned() } else { service::ports(view).join(", ") });
+    for route in &view.spec.routes {
+        line(&mut out, "Route", route.describe());
+    }
+    optional(&mut out, "Balance", view.spec.balance.as_ref());
     line(&mut out, "Created", format!("{} ({} ago)", view.created, time::ago(now, view.created)));
     line(&mut out, "Updated", format!("{} ({} ago)", view.updated_at, time::ago(now, view.updated_at)));
     line(&mut out, "Version", format!("{} (tasks run spec {})", view.version, view.spec_version));

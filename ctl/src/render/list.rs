@@ -106,9 +106,14 @@ pub fn restarts(task: &Task, now: Timestamp) -> String {
     format!("{}{}", task.total_restarts(), last.unwrap_or_default())
 }
 
-/// `services` supplies the published ports, which only the wide table shows.
+/// The PORTS column.
+fn routes_and_ports(view: &ServiceView) -> Vec<String> {
+    [service::routes(view), service::ports(view)].concat()
+}
+
+/// `services` supplies the routes and published ports, which only the wide table shows.
 pub fn tasks(tasks: &[Task], services: &[ServiceView], wide: bool, now: Timestamp) -> Table {
-    let ports = services.iter().map(|view| (&view.id, service::ports(view).join(","))).collect_map();
+    let ports = services.iter().map(|view| (&view.id, routes_and_ports(view).join(","))).collect_map();
     let mut table = if wide {
         Table::new([
             "STACK", "TASK", "ID", "NODE", "STATE", "FOR", "RESTARTS", "PID", "ADDRESS", "SPEC", "PORTS", "REASON",
@@ -239,7 +244,7 @@ pub fn services(services: &[ServiceView], wide: bool, now: Timestamp) -> Table {
             Cell::with_remark(state, style),
             format!("{} ago", ago(now, view.updated_at)).into(),
             (if wide { &view.spec.task.image } else { image_name(&view.spec.task.image) }).into(),
-            service::ports(view).join(", ").into(),
+            routes_and_ports(view).join(", ").into(),
         ];
         if wide {
             cells.push(view.spec_version.to_string().into());

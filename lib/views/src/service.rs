@@ -34,6 +34,9 @@ pub struct ServiceInfo {
     pub data_warnings: Vec<String>,
     pub hold: Option<HoldInfo>,
     pub ports: Vec<String>,
+    /// The URLs of its `x-route`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<String>,
     pub version: u64,
     pub spec_version: u64,
     pub created: String,
@@ -87,6 +90,7 @@ impl ServiceInfo {
             waits: view.waits.clone(),
             hold: view.hold.as_ref().map(HoldInfo::from),
             ports: ports(view),
+            routes: routes(view),
             version: view.version.0,
             spec_version: view.spec_version.0,
             created: moment(view.created),
@@ -144,6 +148,10 @@ pub fn kind(view: &ServiceView) -> &'static str {
         Mode::Replicated { .. } if view.spec.autoscale.is_some() => "autoscaled",
         Mode::Replicated { .. } => "replicated",
     }
+}
+
+pub fn routes(view: &ServiceView) -> Vec<String> {
+    view.spec.routes.iter().map(ToString::to_string).collect()
 }
 
 /// `8080->80/tcp`, as Docker shows them.

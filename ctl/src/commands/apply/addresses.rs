@@ -1,4 +1,4 @@
-//! The addresses at which a stack's published ports can be opened.
+//! The addresses at which a stack's routes and published ports can be opened.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -21,7 +21,7 @@ const NOT_HTTP: [u16; 10] = [1433, 1883, 3306, 4222, 5432, 5672, 6379, 9092, 112
 
 /// Prints them on stderr, because scripts read the last line of stdout. The apply has succeeded even if this fails.
 pub(super) async fn print(client: &Client, stack: &StackSpec) {
-    if stack.services.values().all(|service| service.task.ports.is_empty()) {
+    if stack.services.values().all(|service| service.task.ports.is_empty() && service.routes.is_empty()) {
         return;
     }
     match lines(client, stack).await {
@@ -41,13 +41,14 @@ async fn lines(client: &Client, stack: &StackSpec) -> Result<String, Error> {
         (all(services.services)?, all(tasks.tasks)?, all(nodes.nodes)?);
     let (unreachable, mut lines) = (diagnosis::port_mismatches(client, &services, &tasks).await, String::new());
     for view in services.iter().filter(|view| stack.services.contains_key(&view.id.name)) {
+        let remark = if unreachable.contains_key(&view.id) { " (see the warning above)" } else { "" };
+        lines.extend(view.spec.routes.iter().map(|route| format!("  {}: {route}{remark}\n", view.id.name)));
         // A port in host mode is open only on a replica's node.
         let replica = tasks.iter().find(|task| task.service == view.id && task.is_up());
         let Some(node) = nodes.iter().find(|node| replica.is_some_and(|task| task.node.as_ref() == Some(&node.id)))
         else {
             continue;
         };
-        let remark = if unreachable.contains_key(&view.id) { " (see the warning above)" } else { "" };
         lines.extend(
             view.ports
                 .iter()

@@ -42,7 +42,7 @@ function summary(id, service) {
     ["Next run", runs?.next && age(runs.next)],
     ["Updated", updated < wanted && !job && !service.stopped && meter(updated, wanted, `${updated}/${wanted}`)],
     ["Image", imageName(service.image)],
-    ["Ports", service.ports.length && portLinks(id, service)],
+    ["Ports", (service.ports.length || service.routes?.length) && portLinks(id, service)],
     ["Autoscaling", autoscale && `${autoscale.min} to ${autoscale.max} replicas`],
     ["Status", service.waits],
     ["Data", service.data_warnings?.join("; ")],

@@ -36,11 +36,12 @@ function portLink(port, nodeAddress) {
 }
 
 /** The links use the node of a replica that is up, because some ports are published only there. @param {string} id @param {Service} service */
-export function portLinks(id, { ports }) {
-  if (!ports.length) return "–";
+export function portLinks(id, { ports, routes = [] }) {
+  if (!ports.length && !routes.length) return "–";
   const task = currentTasks().find((task) => task.up && serviceOf(task) === id);
   const address = state.nodes.get(task?.node ?? "")?.address;
-  return html`<ul class="ports">${ports.map((port) => html`<li>${address ? portLink(port, address) : port}</li>`)}</ul>`;
+  const routeLinks = routes.map((url) => html`<li><a href=${url} target="_blank" rel="noreferrer">${url}</a></li>`);
+  return html`<ul class="ports">${routeLinks}${ports.map((port) => html`<li>${address ? portLink(port, address) : port}</li>`)}</ul>`;
 }
 
 /** @param {(service: Service) => boolean} isListed */

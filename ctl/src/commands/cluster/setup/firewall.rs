@@ -2,6 +2,8 @@
 
 use std::fmt::Write;
 
+use roster_model::spec::{HTTP_PORT, HTTPS_PORT};
+
 use super::survey::{Firewall, Survey};
 
 /// Container traffic between hosts, and discovery.
@@ -20,6 +22,11 @@ pub(super) fn advice<'a>(hosts: impl Iterator<Item = &'a Survey>) -> String {
         let Some(firewall) = &host.firewall else { continue };
         let _ = writeln!(text, "{} has a firewall. Unless it is open for Roster, run there as root:", host.destination);
         text.extend(commands(firewall, host.controller_port, &host.bridge).iter().map(|it| format!("    {it}\n")));
+        let for_routes = route_commands(firewall);
+        if !for_routes.is_empty() {
+            text += "    # only if services will have `x-route`:\n";
+            text.extend(for_routes.iter().map(|command| format!("    {command}\n")));
+        }
     }
     if !text.is_empty() {
         text += EXPOSURE;
@@ -64,6 +71,24 @@ fn commands(firewall: &Firewall, controller: u16, bridge: &str) -> Vec<String> {
             let forward = forward.iter().flat_map(|chain| forwarded.iter().map(move |rule| (chain, rule)));
             let rules = input.chain(forward).map(|(chain, rule)| format!("nft insert rule {chain} {rule} accept"));
             rules.chain(["# then add them to /etc/nftables.conf".to_owned()]).collect()
+        }
+    }
+}
+
+/// Unlike published ports, routes are served by a process of the host, so they need incoming rules.
+fn route_commands(firewall: &Firewall) -> Vec<String> {
+    match firewall {
+        Firewall::Ufw => vec![format!("ufw allow {HTTP_PORT},{HTTPS_PORT}/tcp")],
+        Firewall::Firewalld => vec![
+            format!("firewall-cmd --permanent --add-port={HTTP_PORT}/tcp --add-port={HTTPS_PORT}/tcp"),
+            "firewall-cmd --reload".to_owned(),
+        ],
+        Firewall::Iptables => {
+            vec![format!("iptables -I INPUT -p tcp -m multiport --dports {HTTP_PORT},{HTTPS_PORT} -j ACCEPT")]
+        }
+        Firewall::Nftables { input, .. } => {
+            let rule = |chain| format!("nft insert rule {chain} tcp dport '{{{HTTP_PORT}, {HTTPS_PORT}}}' accept");
+            input.iter().map(rule).collect()
         }
     }
 }
