@@ -2,7 +2,8 @@
 #   deploy/hello/build hello.tar && rctl image load hello.tar
 #   rctl apply deploy/examples/traefik.yaml
 #   curl --insecure --resolve shop.test:8443:NODE_ADDRESS https://shop.test:8443/
-# Without a certificate of your own, Traefik uses a self-signed one.
+# Without a certificate of your own, Traefik uses a self-signed one. The names of routers and services in the labels
+# must be unique in the cluster. For several stacks and Let's Encrypt, see `traefik-acme`.
 name: edge
 services:
   proxy:
@@ -23,6 +24,7 @@ services:
     pre_stop: [{command: sleep 5}]    # keeps serving until Traefik has dropped this replica
     deploy:
       replicas: 3
+      update_config: {order: start-first}
       labels:
         traefik.enable: "true"
         traefik.http.routers.shop.rule: Host(`shop.test`)
@@ -33,6 +35,7 @@ services:
     pre_stop: [{command: sleep 5}]    # keeps serving until Traefik has dropped this replica
     deploy:
       replicas: 2
+      update_config: {order: start-first}
       labels:
         traefik.enable: "true"
         traefik.http.routers.blog.rule: Host(`blog.test`)

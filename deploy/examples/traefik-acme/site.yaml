@@ -1,15 +1,14 @@
-name: blog
 services:
   web:
-    image: blog:1
+    build: .
     networks: [default, proxy]
-    healthcheck: {x-http: {port: 8080}, interval: 2s}
-    pre_stop: [{command: sleep 5}]
+    x-balance: {ports: [8080]}
     deploy:
       replicas: 3
-      labels:
-        traefik.enable: "true"
-        traefik.http.routers.blog.rule: Host(`blog.example`)
-        traefik.http.services.blog.loadbalancer.server.port: "8080"
+      labels:    # a list, because variables in the keys of a mapping are not expanded
+        - traefik.enable=true
+        - traefik.swarm.lbswarm=true
+        - traefik.http.routers.${COMPOSE_PROJECT_NAME}.rule=Host(`${COMPOSE_PROJECT_NAME}.example`)
+        - traefik.http.services.${COMPOSE_PROJECT_NAME}.loadbalancer.server.port=8080
 networks:
   proxy: {external: true}

@@ -6,7 +6,10 @@ use roster_tests::{
     cluster::{bin, repository},
     drive::{Output, Rctl},
     lab::cluster::TestCluster,
+    wait,
 };
+
+use crate::http_names::get;
 
 struct Student<'a> {
     cluster: &'a TestCluster,
@@ -20,7 +23,7 @@ impl Student<'_> {
     }
 
     fn write_code(&self, command: &str) {
-        self.write("Dockerfile", &format!("FROM roster-hello\nCOPY author /\nSTOPSIGNAL SIGKILL\nCMD {command}\n"));
+        self.write("Dockerfile", &format!("FROM roster-hello\nCOPY author /www/\nSTOPSIGNAL SIGKILL\nCMD {command}\n"));
     }
 
     #[track_caller]
@@ -63,7 +66,7 @@ fn twelve_students_see_only_their_own_code_and_data() {
         student.write(".env", &format!("COMPOSE_PROJECT_NAME={}", student.name));
         student.write("compose.yaml", compose);
         student.write("author", &student.name);
-        student.write_code("sleep inf");
+        student.write_code("/bin/serve");
     });
     all_at_once(&students, |student| {
         assert_eq!(student.rctl("apply", 0).matches("/web  create").count(), 1);
@@ -75,7 +78,11 @@ fn twelve_students_see_only_their_own_code_and_data() {
         student.rctl("rollback", 0);
     });
     all_at_once(&students, |student| {
-        assert_eq!(student.rctl("exec web cat /author /data/author", 0), student.name.repeat(2));
+        assert_eq!(student.rctl("exec web cat /www/author /data/author", 0), student.name.repeat(2));
+        wait::until("the student's own page", || {
+            let page = get(&cluster, "h2", &format!("{}.course.example/author", student.name));
+            if page == student.name { Ok(()) } else { Err(page) }
+        });
         student.rctl(&format!("rm -v {}", student.name), 0);
     });
     assert_eq!(cluster.ok(&["services", "-q"]) + &cluster.ok(&["volume", "ls", "-q"]), "");

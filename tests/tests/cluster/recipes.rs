@@ -114,8 +114,8 @@ fn the_manual_shows_the_tested_files() {
     let read = |path: String| fs::read_to_string(repository().join(path)).unwrap();
     let text = read("docs/recipes.md".to_owned());
     for example in [
-        "https/shop.yaml",
-        "https/blog.yaml",
+        "traefik-acme/proxy.yaml",
+        "traefik-acme/site.yaml",
         "floating-ip/compose.yaml",
         "floating-ip/Dockerfile",
         "notify/compose.yaml",
@@ -132,7 +132,7 @@ fn the_manual_shows_the_tested_files() {
 #[test]
 #[ignore = "needs root"]
 fn two_https_stacks_lose_no_request_in_an_update_and_recover_from_a_host_failure() {
-    let recipe = Recipe::new("https", &["debian", "traefik"]);
+    let recipe = Recipe::new("traefik-acme", &["debian", "traefik"]);
     let certificate = "req -x509 -newkey rsa:2048 -nodes -subj /CN=acme -addext subjectAltName=IP:10.77.0.1 \
                        -keyout acme.key -out acme.pem";
     run(recipe.command("openssl").args(certificate.split(' '))).unwrap();
@@ -141,25 +141,25 @@ fn two_https_stacks_lose_no_request_in_an_update_and_recover_from_a_host_failure
         recipe.curl("--cacert acme.pem -o root.pem https://10.77.0.1:15000/roots/0")
     });
 
-    let stacks = [("shop", "apply -f shop.yaml -f use-acme.yaml"), ("blog", "apply blog.yaml")];
+    recipe.rctl("apply -f proxy.yaml -f use-acme.yaml");
+    let stacks = ["shop", "blog"];
     let request = |stack: &str| format!("--cacert root.pem --connect-to ::10.77.0.1: https://{stack}.example/version");
-    let deploy = |stack: &str, apply: &str, version: u32| {
+    let deploy = |stack: &str, version: u32| {
         let body = format!("{stack}-{version}");
         recipe.write_application(&body);
-        recipe.rctl(&format!("build --tag {stack}:{version} ."));
-        let file = format!("{stack}.yaml");
-        let spec = fs::read_to_string(recipe.path(&file)).unwrap();
-        recipe.write(&file, &spec.replace(&format!("image: {stack}:1"), &format!("image: {stack}:{version}")));
-        recipe.rctl(apply);
+        recipe.rctl(&format!("apply -p {stack} site.yaml"));
         recipe.until_serves(&request(stack), &body);
     };
-    for (stack, apply) in stacks {
-        deploy(stack, apply, 1);
+    for stack in stacks {
+        deploy(stack, 1);
     }
     let redirect = recipe.curl("-o /dev/null -w %{redirect_url} --connect-to ::10.77.0.1: http://shop.example/");
     assert_eq!(redirect.unwrap(), "https://shop.example/");
-    for (stack, apply) in stacks {
-        recipe.assert_no_request_fails(&request(stack), || deploy(stack, apply, 2));
+    recipe.rctl("scale blog/web=1");
+    let site = fs::read_to_string(recipe.path("site.yaml")).unwrap();
+    for (stack, replicas) in [("blog", "replicas: 1"), ("shop", "replicas: 3")] {
+        recipe.write("site.yaml", &site.replace("replicas: 3", replicas));
+        recipe.assert_no_request_fails(&request(stack), || deploy(stack, 2));
     }
 
     recipe.kill_worker("shop");

@@ -1,4 +1,4 @@
-# Pebble replaces Let's Encrypt. It validates the TLS challenge through the published port of h2.
+# Pebble replaces Let's Encrypt. It validates the HTTP challenge through the published port of h2.
 name: acme
 services:
   pebble:
@@ -16,5 +16,5 @@ configs:
   key: {file: acme.key}
   settings:
     content: |
-      {"pebble": {"listenAddress": ":14000", "managementListenAddress": ":15000", "tlsPort": 443,
+      {"pebble": {"listenAddress": ":14000", "managementListenAddress": ":15000", "httpPort": 80,
                   "certificate": "/certificate", "privateKey": "/key"}}

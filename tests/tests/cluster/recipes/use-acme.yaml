@@ -1,6 +1,6 @@
-# Merged into shop.yaml: Traefik contacts only Pebble, and runs on the host that stays up.
+# Merged into proxy.yaml: Traefik contacts only Pebble, and runs on the host that stays up.
 services:
-  proxy:
+  traefik:
     entrypoint:
       - traefik
       - --certificatesresolvers.acme.acme.caserver=https://10.77.0.1:14000/dir
