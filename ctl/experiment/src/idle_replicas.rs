@@ -4,10 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Kind, bottleneck::limiting_steps, grid::Grid, imbalance, number::listed, run_stats::StepStats};
 
-pub const IDLE_ADVICE: &str = "Load balancing is per connection, so clients with keep-alive stay with their replicas. \
-    Give them several connections per replica, and a maximum connection age: see \"Keep-alive connections\" in the \
-    manual's scaling.md.";
-
 /// A replica is idle below this fraction of the busiest one's traffic, if that is at least this many bytes per second.
 const IDLE_TRAFFIC: f64 = 0.05;
 const MIN_TRAFFIC: f64 = 1000.0;
@@ -15,6 +11,18 @@ const MIN_TRAFFIC: f64 = 1000.0;
 const IDLE_SHARE: f64 = 2.0 * IDLE_TRAFFIC;
 /// Longer than the built-in generator keeps a connection.
 const MIN_SECONDS: f64 = 8.0;
+
+/// Why a service's replicas may be idle. `balances_requests`: it has `x-balance: requests`.
+pub fn idle_advice(balances_requests: bool) -> &'static str {
+    if balances_requests {
+        "Even with `x-balance: requests`, a stream or a WebSocket stays with its replica. So does a client with \
+         `x-affinity`, on a port that `x-balance` does not list, or that connects to a replica's own name."
+    } else {
+        "Load balancing is per connection, so clients with keep-alive stay with their replicas. For HTTP and gRPC, add \
+         `x-balance: requests` to the service. For other protocols, see \"Keep-alive connections\" in the manual's \
+         scaling.md."
+    }
+}
 
 /// Compares the bytes per second of two replicas during the same time.
 pub fn is_idle(rate: f64, busiest: f64) -> bool {
@@ -45,8 +53,9 @@ impl ReadyTraffic {
     }
 }
 
-fn idle_names(step: &StepStats) -> BTreeSet<String> {
-    let mut names = BTreeSet::new();
+/// The idle replicas' names, each with whether its service balances requests.
+fn idle_replicas(step: &StepStats) -> BTreeSet<(bool, String)> {
+    let mut idle = BTreeSet::new();
     for replicas in imbalance::services(&step.usage) {
         let busiest = replicas.iter().filter_map(|replica| replica.network_rate).fold(0.0, f64::max);
         for replica in &replicas {
@@ -59,10 +68,10 @@ fn idle_names(step: &StepStats) -> BTreeSet<String> {
                         && replica.network_rate.is_some_and(|rate| is_idle(rate, busiest))
                 }
             };
-            names.extend(was_idle.then(|| replica.name.clone()));
+            idle.extend(was_idle.then(|| (replica.balances_requests, replica.name.clone())));
         }
     }
-    names
+    idle
 }
 
 /// Names the first cell that had idle replicas in all of its runs with faults, or in all without.
@@ -79,13 +88,16 @@ pub(crate) fn caveat(grid: &Grid) -> Option<String> {
             }
         }
         for steps in by_faults.into_values() {
-            let idle = Vec::from_iter(steps.into_iter().map(idle_names).min_by_key(BTreeSet::len).unwrap_or_default());
-            if !idle.is_empty() {
-                return Some(format!(
-                    "{} got almost no traffic{}. {IDLE_ADVICE}",
-                    listed(&idle),
-                    grid.with(series, place)
-                ));
+            let idle =
+                Vec::from_iter(steps.into_iter().map(idle_replicas).min_by_key(BTreeSet::len).unwrap_or_default());
+            let mut hints = Vec::new();
+            for group in idle.chunk_by(|a, b| a.0 == b.0) {
+                let names = listed(&Vec::from_iter(group.iter().map(|(_, name)| name.clone())));
+                let (cell, advice) = (grid.with(series, place), idle_advice(group[0].0));
+                hints.push(format!("{names} got almost no traffic{cell}. {advice}"));
+            }
+            if !hints.is_empty() {
+                return Some(hints.join(" "));
             }
         }
     }

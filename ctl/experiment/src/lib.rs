@@ -32,7 +32,7 @@ pub mod time_unit;
 
 pub use self::{
     caveats::method_note,
-    idle_replicas::{IDLE_ADVICE, ReadyTraffic, is_idle},
+    idle_replicas::{ReadyTraffic, idle_advice, is_idle},
     latency::Latency,
     limits::missed_combinations,
     measured::{Responses, merged},

@@ -392,6 +392,9 @@ pub struct ReplicaUsage {
     /// See [`ReadyTraffic::share`](crate::ReadyTraffic::share).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic_share: Option<f64>,
+    /// Whether its service has `x-balance: requests`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub balances_requests: bool,
     /// The highest fraction that it used of any of its block I/O limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub io_limit_used: Option<f64>,

@@ -119,6 +119,7 @@ services:
         uploads,
     ]);
     until_why_has(&cluster, "web", &["3/3 up", "Load (requests in flight): 6", "web.2, web.3 got almost no traffic"]);
+    until_why_has(&cluster, "web", &["add `x-balance: requests` to the service"]);
     cluster.ok(&["container", "rm", "-f", "client"]);
     until_why_has(&cluster, "web", &["1/1 up"]);
     cluster.down();

@@ -103,6 +103,9 @@ fn replicas_without_traffic_are_named() {
     loaded.replicas[1].name = "web.2".to_owned();
     (loaded.replicas[0].network_rate, loaded.replicas[1].network_rate) = (Some(9000.0), Some(0.0));
     assert_summary(&loaded, "web.2 got almost no traffic. Load balancing is per connection");
+    assert_summary(&loaded, "add `x-balance: requests` to the service");
+    loaded.replicas[1].balances_requests = true;
+    assert_summary(&loaded, "web.2 got almost no traffic. Even with `x-balance: requests`, a stream");
 }
 
 #[test]

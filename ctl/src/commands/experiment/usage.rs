@@ -367,6 +367,7 @@ fn summarize(spans: &BTreeMap<String, Span>, stack: &StackSpec, load_service: &s
             disk_rate: span.per_second(|usage| usage.block.map(|bytes| bytes.r#in.saturating_add(bytes.out))),
             network_rate: span.per_second(network_bytes),
             traffic_share: span.traffic.share().map(rounded),
+            balances_requests: spec.balance.is_some(),
             io_limit_used: span.io_limit_used(&spec.task.resources),
             io_pressure: span.time_share(|usage| usage.io_stalled),
         })

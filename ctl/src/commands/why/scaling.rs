@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use roster_client::{ConnectOptions, Containers};
-use roster_experiment::{IDLE_ADVICE, is_idle};
+use roster_experiment::{idle_advice, is_idle};
 use roster_model::{
     collect::CollectBTree,
     report::ServiceView,
@@ -88,7 +88,7 @@ async fn idle_warning(mut containers: Containers, view: &ServiceView, replicas: 
     if idle.len() > NAMED_REPLICAS {
         names += &format!(" and {} more", idle.len() - NAMED_REPLICAS);
     }
-    (!idle.is_empty()).then(|| format!("{names} got almost no traffic. {IDLE_ADVICE}"))
+    (!idle.is_empty()).then(|| format!("{names} got almost no traffic. {}", idle_advice(view.spec.balance.is_some())))
 }
 
 /// `None` if the request fails. The rest of `why` reports unreachable nodes and controllers.
