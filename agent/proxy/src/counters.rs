@@ -18,6 +18,7 @@ use crate::{
 
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
+    requests: AtomicU64,
     responses: [AtomicU64; 5],
     refused: AtomicU64,
     in_flight: AtomicU64,
@@ -35,12 +36,14 @@ pub(crate) struct InFlight {
 
 impl Counters {
     pub(crate) fn begin(self: &Arc<Self>) -> InFlight {
+        self.requests.fetch_add(1, Relaxed);
         let exceeds_limit = self.in_flight.fetch_add(1, Relaxed) >= MAX_REQUESTS;
         InFlight { counters: self.clone(), since: Instant::now(), exceeds_limit }
     }
 
     pub(crate) fn read(&self) -> ServiceStatistics {
         ServiceStatistics {
+            requests: self.requests.load(Relaxed),
             responses: self.responses.each_ref().map(|count| count.load(Relaxed)),
             refused: self.refused.load(Relaxed),
             in_flight: self.in_flight.load(Relaxed),

@@ -44,7 +44,7 @@ mod upstream;
 
 pub use self::{
     server::{ServeError, serve},
-    statistics::{BackendStatistics, LATENCY_BOUNDS, ServiceStatistics, Statistics},
+    statistics::{BackendStatistics, LATENCY_BOUNDS, ServiceStatistics, Statistics, UPSTREAM_TTL},
     supervisor::{Listening, ProxyError, REDIRECT_PORT, Supervisor},
     table::{Backend, Certificates, Destination, PathRoute, Pool, Table},
 };

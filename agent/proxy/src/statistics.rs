@@ -4,6 +4,10 @@ use std::{collections::BTreeMap, net::Ipv4Addr, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
+/// The TTL of the proxy's packets to replicas. It is far from every system's default, so that the replica's host can
+/// tell which requests a proxy has already counted. Addresses cannot: other programs on a host have the same.
+pub const UPSTREAM_TTL: u32 = 160;
+
 /// The upper bounds of the latency histogram's buckets. One more bucket takes the slower responses.
 pub const LATENCY_BOUNDS: [Duration; 14] = {
     const fn ms(count: u64) -> Duration {
@@ -43,6 +47,8 @@ pub struct Statistics {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServiceStatistics {
+    /// Counted on arrival, so also those that wait, and those whose client gives up. The autoscaler uses it.
+    pub requests: u64,
     /// Responses by status class, from 1xx to 5xx, including the proxy's own.
     pub responses: [u64; 5],
     /// Requests that got a 503 because the service had no replica.

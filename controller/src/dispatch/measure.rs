@@ -1,5 +1,5 @@
-//! Tells a node's agent what to measure: its tasks of autoscaled services, their custom metrics, and the
-//! connections that it refuses.
+//! Tells a node's agent what to measure: its tasks of autoscaled services, their custom metrics, the
+//! connections that it refuses, and the requests through its proxy.
 
 use roster_controller_core::state::ClusterState;
 use roster_model::{
@@ -48,8 +48,9 @@ fn measure(state: &ClusterState, node: &NodeId) -> wire::Measure {
         let measure = wire::autoscale::Measure::from(autoscale.measure).into();
         Some(wire::measure::Task { task: task.id.to_string(), measure })
     });
-    let mut services = Vec::new();
+    let (mut services, mut proxy) = (Vec::new(), false);
     for service in state.services.values().filter(|service| !service.removing && !service.stopped) {
+        proxy |= service.spec.uses_proxy();
         if service.spec.autoscale.as_ref().is_some_and(|autoscale| autoscale.measure.counts_requests()) {
             let ports = service.ports.iter().filter(|port| port.protocol == Protocol::Tcp && port.is_shared());
             services.push(wire::measure::Service {
@@ -66,5 +67,5 @@ fn measure(state: &ClusterState, node: &NodeId) -> wire::Measure {
             metrics.push(wire::measure::Metric { task: task.id.to_string(), name, probe: Some(probe.into()) });
         }
     }
-    wire::Measure { tasks: tasks.collect(), services, metrics }
+    wire::Measure { tasks: tasks.collect(), services, metrics, proxy }
 }

@@ -2,7 +2,8 @@
 //!
 //! It samples the agents' metrics every second and proposes the result of [`decide`]. A new leader starts without
 //! samples, so the count stays until there are metrics again. A load that cannot be measured is recorded with the
-//! reason and never guessed. The loop also records the loads and all custom metrics in the [`MetricHistory`].
+//! reason and never guessed. The loop also records the loads, all custom metrics and the proxies' traffic in the
+//! [`MetricHistory`].
 
 mod decide;
 mod load;
@@ -22,7 +23,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use self::{
     decide::{Decision, SAMPLE_INTERVAL, Samples},
-    load::{Measurement, Sampler},
+    load::{Measurement, Proxied, Sampler},
 };
 use super::{
     Stopped,
@@ -104,12 +105,16 @@ impl Autoscaler {
                     .values
                     .insert((Kind::Custom, name.clone()), sampler.metric(&service.id, name).map(|metric| metric.sum));
             }
+            let proxied = sampler.proxied(service);
+            if service.spec.uses_proxy() {
+                describe_traffic(&proxied, &mut reading);
+            }
             if let Some(autoscale) = &service.spec.autoscale {
                 let mut current = match before.remove(&service.id) {
                     Some(known) if known.autoscale == *autoscale && known.created == service.created => known,
                     _ => Watched::new(autoscale.clone(), service.created),
                 };
-                let measurement = sampler.measure(service, autoscale);
+                let measurement = sampler.measure(service, autoscale, &proxied);
                 commands.extend(current.observe(service, &measurement, elapsed));
                 current.describe(state, service, measurement, &mut reading);
                 watched.insert(service.id.clone(), current);
@@ -123,7 +128,26 @@ impl Autoscaler {
 
 fn measured_services(state: &ClusterState) -> impl Iterator<Item = &Arc<Service>> {
     let active = state.services.values().filter(|service| !service.removing && !service.stopped);
-    active.filter(|service| service.spec.autoscale.is_some() || !service.spec.metrics.is_empty())
+    active.filter(|service| {
+        service.spec.autoscale.is_some() || !service.spec.metrics.is_empty() || service.spec.uses_proxy()
+    })
+}
+
+fn describe_traffic(Proxied { traffic, missing }: &Proxied, reading: &mut Reading) {
+    let latency = |value: Option<f64>| value.ok_or_else(|| "there were no responses".to_owned());
+    let values = [
+        (Kind::RequestRate, "requests per second", Ok(traffic.requests as f64 / MILLI as f64)),
+        (Kind::ErrorRate, "errors per second", Ok(traffic.errors as f64 / MILLI as f64)),
+        (Kind::MeanLatency, "mean latency in ms", latency(traffic.mean_latency())),
+        (Kind::P99Latency, "p99 latency in ms", latency(traffic.latency_quantile(0.99))),
+    ];
+    reading.values.extend(values.map(|(kind, name, value)| ((kind, name.to_owned()), value)));
+    if let [node, others @ ..] = &missing[..] {
+        let others = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        reading
+            .warnings
+            .push(format!("the request counts are incomplete: there are no recent ones from {node}{others}"));
+    }
 }
 
 impl Watched {

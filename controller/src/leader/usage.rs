@@ -3,6 +3,8 @@
 //! A new leader starts without data, and stale data is ignored: a metric is available only if fresh samples cover its
 //! whole window.
 
+mod proxy;
+
 use std::{
     collections::{BTreeMap, VecDeque},
     time::Duration,
@@ -16,6 +18,9 @@ use roster_model::{
 };
 use roster_proto::wire::{self, metric_sample::Outcome, task_figure};
 use tokio::time::Instant;
+
+use self::proxy::ProxySamples;
+pub(super) use self::proxy::Traffic;
 
 /// Averaging window for a task's metric.
 pub(super) const TASK_WINDOW: Duration = Duration::from_secs(2);
@@ -39,13 +44,15 @@ struct NodeSamples {
     refused: BTreeMap<ServiceId, Series>,
     /// Requests in flight, by task.
     in_flight: BTreeMap<String, u64>,
+    in_flight_from_hosts: BTreeMap<String, u64>,
+    proxy: ProxySamples,
     /// Custom metrics, by task and name.
     metrics: BTreeMap<(String, String), Outcome>,
 }
 
 /// Time series of one metric: the time since the host's boot, with the usage up to then.
 #[derive(Clone, Debug, Default)]
-struct Series(VecDeque<(Duration, u64)>);
+struct Series<T = u64>(VecDeque<(Duration, T)>);
 
 /// What is known about one task's usage.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,10 +89,14 @@ impl UsageStore {
             tasks: BTreeMap::new(),
             refused: BTreeMap::new(),
             in_flight: BTreeMap::new(),
+            in_flight_from_hosts: BTreeMap::new(),
+            proxy: ProxySamples::default(),
             metrics: BTreeMap::new(),
         });
         known.record = now;
         known.in_flight = figures.in_flight;
+        known.in_flight_from_hosts = figures.in_flight_from_hosts;
+        known.proxy.record(at, figures.proxy);
         known.metrics = figures
             .metrics
             .into_iter()
@@ -141,8 +152,29 @@ impl UsageStore {
         }
     }
 
-    pub(super) fn in_flight(&self, node: &NodeId, task: &TaskId, now: Instant) -> Option<u64> {
-        self.0.lock().get(node).filter(|samples| samples.record + STALE > now)?.in_flight.get(task.as_str()).copied()
+    /// A task's requests in flight according to its sockets: all, and those that may have come from a proxy.
+    pub(super) fn in_flight(&self, node: &NodeId, task: &TaskId, now: Instant) -> [u64; 2] {
+        let all = self.0.lock();
+        let Some(samples) = all.get(node).filter(|samples| samples.record + STALE > now) else { return [0, 0] };
+        [&samples.in_flight, &samples.in_flight_from_hosts].map(|counts| counts.get(task.as_str()).map_or(0, |n| *n))
+    }
+
+    /// The service's requests through the proxies of these nodes, and the nodes that lack fresh samples.
+    pub(super) fn traffic<'a>(
+        &self,
+        service: &ServiceId,
+        nodes: impl Iterator<Item = &'a NodeId>,
+        now: Instant,
+    ) -> (Traffic, Vec<&'a NodeId>) {
+        let (all, service) = (self.0.lock(), service.to_string());
+        let (mut traffic, mut missing) = (Traffic::default(), Vec::new());
+        for node in nodes {
+            match all.get(node) {
+                Some(samples) if samples.record + STALE > now && samples.proxy.add_to(&mut traffic, &service) => {}
+                _ => missing.push(node),
+            }
+        }
+        (traffic, missing)
     }
 
     pub(super) fn metric(&self, node: &NodeId, task: &TaskId, name: &str, now: Instant) -> Option<Outcome> {
@@ -158,8 +190,8 @@ impl UsageStore {
     }
 }
 
-impl Series {
-    fn note(&mut self, at: Duration, value: u64, window: Duration) {
+impl<T> Series<T> {
+    fn note(&mut self, at: Duration, value: T, window: Duration) {
         // The host has rebooted, or another host reports for the node.
         if self.0.back().is_some_and(|(last, _)| *last >= at) {
             self.0.clear();
@@ -170,15 +202,28 @@ impl Series {
         }
     }
 
-    /// Usage over the last `window`; `None` if the samples do not cover it.
-    fn over(&self, window: Duration) -> Option<Use> {
-        let (end, last) = *self.0.back()?;
-        let (begin, before) = self.0.iter().rev().find(|(at, _)| *at + window <= end + SLACK).copied()?;
-        let micros = Some((end - begin).as_micros()).filter(|micros| *micros > 0)?;
-        // A counter that decreased was reset, so the earlier growth is unknown.
-        let grown = u128::from(last.saturating_sub(before));
-        Some(Use { rate: u64::try_from(grown * 1_000_000 * u128::from(MILLI) / micros).unwrap_or(u64::MAX), last })
+    /// The first and the last sample of the last `window`, and the time between them. `None` if the samples do not
+    /// cover it.
+    fn window(&self, window: Duration) -> Option<(&T, &T, Duration)> {
+        let (end, last) = self.0.back()?;
+        let (begin, first) = self.0.iter().rev().find(|(at, _)| *at + window <= *end + SLACK)?;
+        (begin < end).then(|| (first, last, *end - *begin))
     }
+}
+
+impl Series {
+    /// Usage over the last `window`.
+    fn over(&self, window: Duration) -> Option<Use> {
+        let (&first, &last, elapsed) = self.window(window)?;
+        Some(Use { rate: rate(first, last, elapsed), last })
+    }
+}
+
+/// A counter's increase per second, in thousandths.
+fn rate(first: u64, last: u64, elapsed: Duration) -> u64 {
+    // A counter that decreased was reset, so the earlier growth is unknown.
+    let grown = u128::from(last.saturating_sub(first));
+    u64::try_from(grown * 1_000_000 * u128::from(MILLI) / elapsed.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use serde::Serialize;
 pub struct MetricView {
     /// `STACK/SERVICE`
     pub service: String,
-    /// `custom`, `load`, `target`, `desired_replicas` or `ready_replicas`.
+    /// The name of its [`Kind`], such as `custom`, `load` or `request_rate`.
     pub kind: String,
     pub name: String,
     /// The total of all replicas, or else why there is none.

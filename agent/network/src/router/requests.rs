@@ -5,6 +5,8 @@
 //! counts once, however many packets it takes and however many requests share the connection. Concurrent requests on
 //! one connection (HTTP/2, pipelining) count as one. UDP works the same way, with every packet treated as a push.
 //!
+//! The HTTP proxies count their own requests exactly, so their packets are left out.
+//!
 //! The connections of counted containers are kept off the [fast path](super::fast_path), where no rule would see them.
 
 use std::{
@@ -16,6 +18,7 @@ use roster_model::{
     collect::CollectBTree,
     id::{ServiceId, TaskId},
 };
+use roster_proxy::UPSTREAM_TTL;
 
 use super::{OpenRouter, Router};
 use crate::{
@@ -102,6 +105,8 @@ impl OpenRouter {
 }
 
 fn whole(wanted: &Counted) -> String {
+    // A packet passes at most two routers: those of the proxy's host and of this one.
+    let lowest_ttl = UPSTREAM_TTL - 2;
     let mut text = format!(
         "\
 add table inet {TABLE}
@@ -115,6 +120,7 @@ table inet {TABLE} {{
   meta priority set none
   meta l4proto != {{ tcp, udp }} return
   tcp flags & psh == 0 return
+  ip ttl {lowest_ttl}-{UPSTREAM_TTL} return
   ct direction reply delete @asked {{ ct id }}
   ct direction original ct id != @asked counter name oifname map @request_counters add @asked {{ ct id }}
  }}

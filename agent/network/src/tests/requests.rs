@@ -89,6 +89,10 @@ fn each_request_counts_once_however_it_is_sent() {
         // A request from the host counts; one that the replica sends to another container does not.
         request(&mut connect([10, 201, 1, 11]), &[]);
         within(&web, || request(&mut connect([10, 201, 1, 20]), &[]));
+        // A proxy counts its own requests.
+        let mut from_proxy = connect([10, 201, 1, 11]);
+        from_proxy.set_ttl(roster_proxy::UPSTREAM_TTL).unwrap();
+        request(&mut from_proxy, &[]);
         assert_eq!(counts(&asked).await, of_web(before + 1));
         drop(bridged);
 

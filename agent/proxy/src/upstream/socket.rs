@@ -16,7 +16,7 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-use crate::limits::TCP_KEEPALIVE;
+use crate::{limits::TCP_KEEPALIVE, statistics::UPSTREAM_TTL};
 
 /// How long the replica gets to close first. The side that closes first blocks its port for a minute, so a server
 /// without keep-alive would otherwise exhaust this host's ports at 500 requests per second.
@@ -35,6 +35,7 @@ impl UpstreamSocket {
     pub(super) async fn connect(address: SocketAddr, aborted: CancellationToken) -> io::Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
+        stream.set_ttl(UPSTREAM_TTL)?;
         SockRef::from(&stream).set_tcp_keepalive(&TCP_KEEPALIVE)?;
         let aborted = Some(Box::pin(aborted.cancelled_owned()));
         Ok(Self { stream, aborted, has_input_ended: false, close_delay: None })

@@ -1,4 +1,8 @@
 //! Adds up the agents' samples to a service's load and custom metrics.
+//!
+//! With `x-balance` or `x-route`, requests are counted by the proxies on the clients' nodes, and those that bypass them
+//! at the replicas. The replicas' rates leave out the proxies' packets, so the two are added. A replica's sockets show
+//! only that a connection comes from a host, so the higher of that part and the proxies' requests in flight counts.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -7,7 +11,7 @@ use roster_controller_planner::Clock;
 use roster_model::{
     cause::Cause,
     feature::Feature,
-    id::ServiceId,
+    id::{NodeId, ServiceId},
     spec::{Autoscale, MILLI, Measure, MetricRef},
     task::{Desired, Task},
 };
@@ -15,7 +19,7 @@ use roster_proto::wire::metric_sample::Outcome;
 use tokio::time::Instant;
 
 use super::decide::Load;
-use crate::leader::usage::{UsageSample, UsageStore, Use};
+use crate::leader::usage::{Traffic, UsageSample, UsageStore, Use};
 
 const OLD_AGENT: &str = "its node's agent is too old to report this metric: upgrade it";
 /// Its thousandths still fit in a [`Load`].
@@ -50,11 +54,31 @@ pub(super) struct MetricValues {
     is_complete: bool,
 }
 
-impl Sampler<'_> {
-    pub(super) fn measure(&self, service: &Service, autoscale: &Autoscale) -> Measurement {
+/// A service's requests through all nodes' proxies.
+#[derive(Default)]
+pub(super) struct Proxied<'a> {
+    pub(super) traffic: Traffic,
+    /// The nodes whose part is unknown.
+    pub(super) missing: Vec<&'a NodeId>,
+}
+
+impl<'a> Sampler<'a> {
+    /// Leaves out the nodes that are Down, which would otherwise prevent scaling down for good, and agents without a proxy.
+    pub(super) fn proxied(&self, service: &Service) -> Proxied<'a> {
+        if !service.spec.uses_proxy() {
+            return Proxied::default();
+        }
+        let state = self.state;
+        let nodes =
+            state.nodes.keys().filter(|node| state.node_is_ready(node) && state.node_knows(node, Feature::Proxy));
+        let (traffic, missing) = self.usage.traffic(&service.id, nodes, self.now);
+        Proxied { traffic, missing }
+    }
+
+    pub(super) fn measure(&self, service: &Service, autoscale: &Autoscale, proxied: &Proxied) -> Measurement {
         match &autoscale.metric {
             Some(metric) => self.custom_load(service, metric, autoscale.target as f64 / MILLI as f64),
-            None => self.built_in_load(service, autoscale),
+            None => self.built_in_load(service, autoscale, proxied),
         }
     }
 
@@ -127,10 +151,10 @@ impl Sampler<'_> {
         Measurement { load: Some(load), value: Ok(sum), problem: None, warning }
     }
 
-    fn built_in_load(&self, service: &Service, autoscale: &Autoscale) -> Measurement {
+    fn built_in_load(&self, service: &Service, autoscale: &Autoscale, proxied: &Proxied) -> Measurement {
         let Self { state, clock, now, .. } = *self;
         let feature = if autoscale.measure == Measure::Concurrency { Feature::Metrics } else { Feature::Autoscale };
-        let (mut load, mut problem) = (Load::default(), None);
+        let (mut load, mut from_hosts, mut problem) = (Load::default(), 0u64, None);
         let monitor = service.update_policy().monitor;
         // A replica that has stopped being ready or healthy still counts, or an overloaded service would never be scaled up.
         let counts = |task: &&Arc<Task>| {
@@ -149,8 +173,10 @@ impl Sampler<'_> {
                 UsageSample::Known(used) => {
                     load.total = load.total.saturating_add(replica_load(service, autoscale.measure, used));
                     load.measured += 1;
-                    let in_flight = self.usage.in_flight(node, &task.id, now).unwrap_or(0);
-                    load.in_flight = load.in_flight.saturating_add(in_flight.saturating_mul(MILLI));
+                    let in_flight = self.usage.in_flight(node, &task.id, now);
+                    for (total, count) in [&mut load.in_flight, &mut from_hosts].into_iter().zip(in_flight) {
+                        *total = total.saturating_add(count.saturating_mul(MILLI));
+                    }
                 }
                 UsageSample::Missing(why) => {
                     problem = problem.or_else(|| Some(format!("{} on {node}: {why}", task.name())))
@@ -162,12 +188,14 @@ impl Sampler<'_> {
         if autoscale.measure == Measure::Requests {
             load.total = load.total.saturating_add(refusals);
         }
+        add_proxied(&mut load, autoscale.measure, &proxied.traffic, from_hosts);
         let value = match load {
             Load { measured: 0, total: 0, .. } => Err("no replica has been measured".to_owned()),
             _ => Ok(load.total as f64 / MILLI as f64),
         };
         // Refused requests are never in flight, so the replicas do not show the demand.
-        if autoscale.measure == Measure::Concurrency && refusals > 0 {
+        let hides_demand = autoscale.measure == Measure::Concurrency && (refusals > 0 || proxied.traffic.refused > 0);
+        if hides_demand || (autoscale.measure.counts_requests() && !proxied.missing.is_empty()) {
             load.measured = 0;
         }
         load.unplaced = self.unplaced(service);
@@ -178,6 +206,17 @@ impl Sampler<'_> {
         let fits_nowhere =
             |task: &&Arc<Task>| task.desired == Desired::Run && matches!(task.status.cause, Some(Cause::NoNode { .. }));
         self.state.tasks_of(&service.id).filter(fits_nowhere).count().try_into().unwrap_or(u32::MAX)
+    }
+}
+
+/// `from_hosts` is the part of the replicas' requests in flight that may have come from the proxies.
+fn add_proxied(load: &mut Load, measure: Measure, traffic: &Traffic, from_hosts: u64) {
+    let unseen = traffic.in_flight.saturating_mul(MILLI).saturating_sub(from_hosts);
+    load.in_flight = load.in_flight.saturating_add(unseen);
+    match measure {
+        Measure::Requests => load.total = load.total.saturating_add(traffic.requests),
+        Measure::Concurrency => load.total = load.total.saturating_add(unseen),
+        Measure::Cpu | Measure::Memory | Measure::Pressure | Measure::Metric => {}
     }
 }
 
@@ -207,14 +246,4 @@ fn replica_load(service: &Service, measure: Measure, used: Use) -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_shared_queue_is_told_from_balanced_replicas() {
-        assert!(looks_shared(&[400.0, 391.0, 396.0], 20.0) && looks_shared(&[7.0, 7.0], 20.0));
-        for values in [&[400.0][..], &[0.0, 0.0], &[18.0, 19.0], &[400.0, 30.0]] {
-            assert!(!looks_shared(values, 20.0), "{values:?}");
-        }
-    }
-}
+mod tests;
