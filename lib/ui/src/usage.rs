@@ -77,7 +77,7 @@ pub(crate) async fn past(
     Ok(Json(json!({"step": step / 1_000, "points": total(&response.series, step), "gaps": response.gaps})))
 }
 
-/// A service's custom metrics and autoscaling over time. Times are in milliseconds.
+/// A service's requests, custom metrics and autoscaling over time. Times are in milliseconds.
 pub(crate) async fn metrics(
     State(app): Shared,
     Query(filter): Query<Filter>,

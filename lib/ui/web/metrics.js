@@ -1,4 +1,4 @@
-// Charts of a service's custom metrics and of its autoscaling, from the leader's samples.
+// Charts of a service's requests, custom metrics and autoscaling, from the leader's samples.
 
 import { html, nothing, svg } from "./vendor/lit-html.js";
 import { split } from "./charts.js";
@@ -9,6 +9,7 @@ import { resource, state } from "./store.js";
 
 const MAX_AGE_MS = 2000;
 const MIN_WIDTH_MS = 30_000;
+const REQUEST_KINDS = ["request_rate", "error_rate", "p99_latency", "mean_latency"];
 
 /** @param {number | null} value */
 const number = (value) => (value === null ? "–" : String(Math.abs(value) >= 100 ? Math.round(value) : Number(value.toPrecision(3))));
@@ -49,15 +50,20 @@ export function metrics(query) {
   /** @type {{data: {series: MetricSeries[], warnings: string[]} | undefined, error: string}} */
   const { data, error } = resource("metrics", { ...query, ...state.range }, MAX_AGE_MS);
   const { series = [], warnings = [] } = data ?? {};
-  const failures = series.filter((one) => one.error).map((one) => `No value for ${one.name}: ${one.error}`);
+  // A service without requests has no latency, which is no failure.
+  const failures = series.filter((one) => one.error && !REQUEST_KINDS.includes(one.kind)).map((one) => `No value for ${one.name}: ${one.error}`);
   const problems = [error, ...failures, ...warnings].filter(Boolean).map((problem) => note(problem));
   const firsts = series.flatMap((one) => one.points[0]?.at ?? []);
   if (!firsts.length) return [note(data || error ? "The leader has no samples in this time range." : "Measuring…"), problems];
   const end = Math.min(bounds()[1], Date.now());
   const times = [Math.min(...firsts, end - MIN_WIDTH_MS), end];
-  const [load, target, ready, desired] = ["load", "target", "ready_replicas", "desired_replicas"].map((kind) => series.find((one) => one.kind === kind));
+  const find = (/** @type {string} */ kind) => series.find((one) => one.kind === kind);
+  const [load, target, ready, desired] = ["load", "target", "ready_replicas", "desired_replicas"].map(find);
+  const [rate, errors, p99, mean] = REQUEST_KINDS.map(find);
   return html`
-    <div class="charts metrics">
+    <div class="charts metrics ${rate ? "requests" : ""}">
+      ${rate && errors ? [chart("HTTP requests/s", times, rate), chart("5xx errors/s", times, errors)] : nothing}
+      ${p99 && mean ? chart("Mean latency, ms", times, mean, { label: "p99", series: p99 }) : nothing}
       ${load && target ? chart(load.name, times, load, { label: "target × replicas", series: target }) : nothing}
       ${ready && desired ? chart("Ready replicas", times, ready, { label: "desired", series: desired }) : nothing}
       ${series.filter((one) => one.kind === "custom").map((one) => chart(one.name, times, one))}

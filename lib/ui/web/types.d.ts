@@ -14,7 +14,7 @@ interface Service {
   waits: string | null; data_warnings?: string[]; updated_at: string;
   rollout: "done" | "updating" | "paused" | "canary" | "rolled_back" | "undone" | "failed";
   autoscale?: { min: number; max: number };
-  metrics?: string[];
+  metrics?: string[]; proxied?: boolean;
   runs?: { next: string | null; last: { state: string; began: string; ended: string | null } | null };
 }
 

@@ -50,6 +50,9 @@ pub struct ServiceInfo {
     /// The names of its `x-metrics`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub metrics: Vec<String>,
+    /// Whether it has `x-balance: requests` or `x-route`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub proxied: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spec: Option<serde_json::Value>,
 }
@@ -104,6 +107,7 @@ impl ServiceInfo {
                 unmeasured: view.unmeasured.clone(),
             }),
             metrics: view.spec.metrics.keys().cloned().collect(),
+            proxied: view.spec.uses_proxy(),
             spec: with_spec.then(|| spec_document(&view.spec)),
         }
     }

@@ -49,6 +49,12 @@ function summary(id, service) {
   ]);
 }
 
+/** @param {Service} service */
+function metricsTitle({ proxied, autoscale }) {
+  if (proxied) return autoscale ? "Requests and autoscaling" : "Requests";
+  return autoscale ? "Autoscaling" : "Metrics";
+}
+
 /** @param {string} id @param {string} tab @param {string} attempt */
 export function service(id, tab, attempt) {
   const service = state.services.get(id);
@@ -68,7 +74,7 @@ export function service(id, tab, attempt) {
     }
     const charts = [
       section(service?.container ? "Usage" : "Usage of all replicas", usage(query, tasks.some((task) => task.state === "Running"))),
-      service?.autoscale || service?.metrics ? section(service.autoscale ? "Autoscaling" : "Metrics", metrics(query)) : nothing,
+      service?.autoscale || service?.metrics || service?.proxied ? section(metricsTitle(service), metrics(query)) : nothing,
     ];
     if (!service) return charts;
     if (service.job || service.container) {
