@@ -13,6 +13,7 @@ mod listeners;
 mod logs;
 mod processes;
 mod project_files;
+mod proxy;
 mod push;
 mod reservations;
 mod save;
@@ -54,6 +55,7 @@ use roster_proto::wire::{
     self, container_answer::Answer, container_request, dispatch_client::DispatchClient, fault_order, live_work::Work,
     volume_request,
 };
+use roster_proxy::Statistics;
 use roster_runtime::error::StartError;
 use roster_util::{error::Chain, task::blocking};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -161,6 +163,10 @@ impl Handlers for HostHandlers {
 
     async fn figures(&self, measure: &wire::Measure) -> wire::Figures {
         usage::tell(&self.runtime, &self.metric_probes, &self.in_flight, measure).await
+    }
+
+    async fn proxy_statistics(&self) -> Result<Option<Statistics>, Failure> {
+        proxy::statistics(&self.runtime).await
     }
 
     async fn live(&self, task: &TaskId, work: Work, input: LiveInput, output: LiveOutput) -> Result<(), Failure> {

@@ -1,6 +1,7 @@
 //! The Prometheus endpoint, on a loopback port.
 
 mod host;
+mod proxy;
 mod replicas;
 
 use std::{net::SocketAddr, sync::Arc};
@@ -18,8 +19,8 @@ use roster_util::metrics::negotiate;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use self::host::Host;
 pub(crate) use self::replicas::Source;
+use self::{host::Host, proxy::Proxy};
 use crate::{metrics::Metrics, session::Handlers};
 
 #[derive(Debug, thiserror::Error)]
@@ -48,8 +49,15 @@ pub(crate) async fn serve<S: Handlers>(
         replicas.register_collector(Box::new(measured));
         let mut host = Registry::with_prefix("roster_host");
         host.register_collector(Box::new(Host { node: source.node.clone(), usage: source.host_usage().await }));
-        let encoded =
-            [metrics.registry(), &replicas, &host].into_iter().try_for_each(|it| encode_registry(&mut text, it));
+        let mut proxy = Registry::with_prefix("roster_proxy");
+        match source.handlers.proxy_statistics().await {
+            Ok(Some(statistics)) => proxy.register_collector(Box::new(Proxy { node: source.node.clone(), statistics })),
+            Ok(None) => {}
+            Err(failure) => tracing::warn!(?failure, "cannot read the proxy's statistics for a scrape"),
+        }
+        let encoded = [metrics.registry(), &replicas, &host, &proxy]
+            .into_iter()
+            .try_for_each(|it| encode_registry(&mut text, it));
         encoded.and_then(|()| encode_eof(&mut text)).expect("writing to a string cannot fail");
         let (content_type, text) = negotiate(headers.get(header::ACCEPT).map(HeaderValue::as_bytes), text);
         ([(header::CONTENT_TYPE, content_type)], text)

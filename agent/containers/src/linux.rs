@@ -30,7 +30,7 @@ use std::{
 
 use roster_agent_image::{Image, ImageError, ImageStore};
 use roster_agent_network::{
-    Attachment, Destinations, HostsEntries, InboundConnection, Network, NetworkEndpoint, NetworkError,
+    Attachment, Destinations, HostsEntries, InboundConnection, Network, NetworkEndpoint, NetworkError, ProxyStatistics,
 };
 use roster_archive::Root;
 use roster_model::{
@@ -195,6 +195,11 @@ impl LinuxRuntime {
         services: &BTreeMap<ServiceId, Destinations>,
     ) -> Result<BTreeMap<ServiceId, u64>, NetworkError> {
         self.network.count_refusals(services).await
+    }
+
+    /// See [`Network::proxy_statistics`].
+    pub async fn proxy_statistics(&self) -> Result<Option<ProxyStatistics>, NetworkError> {
+        self.network.proxy_statistics().await
     }
 
     /// The metadata of a failed container, if it is kept for inspection.

@@ -73,6 +73,7 @@ use roster_model::{
     id::{ServiceId, TaskId},
     spec::{Names, Protocol},
 };
+pub use roster_proxy::Statistics as ProxyStatistics;
 use roster_util::error::Chain;
 use roster_util::task::blocking;
 use tokio::sync::{Mutex, MutexGuard, Semaphore, watch};

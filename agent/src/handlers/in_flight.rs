@@ -19,6 +19,13 @@ const MAX_FIRST_REQUEST_AGE: Duration = Duration::from_secs(600);
 #[derive(Debug, Default)]
 pub struct InFlightCounter(Mutex<BTreeMap<TaskId, Connections>>);
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct InFlight {
+    pub(super) all: u64,
+    /// Those that a host has sent to a proxied port, which its proxy has probably counted too.
+    pub(super) from_hosts: u64,
+}
+
 /// By connection ID.
 #[derive(Debug, Default)]
 struct Connections(BTreeMap<u64, ReceivedBytes>);
@@ -32,7 +39,11 @@ struct ReceivedBytes {
 
 impl InFlightCounter {
     /// The count of each task, by its ID. Forgets all other tasks.
-    pub(super) async fn count(&self, runtime: &impl Runtime, tasks: Vec<TaskId>) -> BTreeMap<String, io::Result<u64>> {
+    pub(super) async fn count(
+        &self,
+        runtime: &impl Runtime,
+        tasks: Vec<TaskId>,
+    ) -> BTreeMap<String, io::Result<InFlight>> {
         let mut before = std::mem::take(&mut *self.0.lock());
         let mut counts = BTreeMap::new();
         for task in tasks {
@@ -46,9 +57,8 @@ impl InFlightCounter {
 }
 
 impl Connections {
-    /// Returns the requests in flight.
-    fn update(&mut self, connections: &[InboundConnection]) -> u64 {
-        let (before, mut count) = (std::mem::take(&mut self.0), 0);
+    fn update(&mut self, connections: &[InboundConnection]) -> InFlight {
+        let (before, mut count) = (std::mem::take(&mut self.0), InFlight::default());
         for connection in connections {
             let mut bytes = before.get(&connection.id).copied().unwrap_or_default();
             if connection.bytes_received > bytes.total {
@@ -60,7 +70,10 @@ impl Connections {
             } else {
                 connection.request_age < MAX_FIRST_REQUEST_AGE
             };
-            count += u64::from(connection.awaits_response && is_request);
+            if connection.awaits_response && is_request {
+                count.all += 1;
+                count.from_hosts += u64::from(connection.is_from_proxy);
+            }
             self.0.insert(connection.id, bytes);
         }
         count
@@ -79,7 +92,7 @@ mod tests {
             [(300, 0, 1), (306, 0, 0), (306, 9, 0), (341, 0, 1), (341, 59, 1), (341, 60, 0)]
         {
             let connection = InboundConnection { bytes_received, request_age: Duration::from_secs(age), ..waiting };
-            assert_eq!(known.update(&[connection]), expected, "{connection:?}");
+            assert_eq!(known.update(&[connection]).all, expected, "{connection:?}");
         }
     }
 }

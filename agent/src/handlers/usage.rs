@@ -16,7 +16,7 @@ use roster_util::task::blocking;
 use super::{
     host::{CpuTimes, Memory},
     in_flight::InFlightCounter,
-    stats,
+    proxy, stats,
 };
 use crate::health::metric::MetricProbes;
 
@@ -26,6 +26,8 @@ pub(super) async fn tell(
     counter: &InFlightCounter,
     measure: &wire::Measure,
 ) -> wire::Figures {
+    // The proxy may be slow to respond, so it comes before the other counters, which must match the report's time.
+    let proxy = if measure.proxy { proxy::figures(runtime).await } else { None };
     let asked = measure.tasks.iter().filter_map(|task| Some((TaskId::new(task.task.as_str()).ok()?, task.measure())));
     let asked: BTreeMap<TaskId, Measure> = asked.collect_map();
     let counted: BTreeSet<TaskId> =
@@ -51,7 +53,7 @@ pub(super) async fn tell(
                     Err(error) => Some(Figure::Missing(error.clone())),
                 },
                 Measure::Concurrency => Some(match in_flight.get(seen.task.as_str())? {
-                    Ok(count) => Figure::Value(*count),
+                    Ok(count) => Figure::Value(count.all),
                     Err(error) => Figure::Missing(format!("its connections cannot be read: {error}")),
                 }),
                 measure => Some(used(seen, *measure)),
@@ -60,13 +62,17 @@ pub(super) async fn tell(
         };
         let tasks = seen.iter().filter_map(figure).collect();
         let at = u64::try_from(BootTime::now().0.as_micros()).unwrap_or(u64::MAX);
+        let counts = in_flight.iter().filter_map(|(task, count)| Some((task.clone(), *count.as_ref().ok()?)));
+        let from_hosts = counts.clone().filter(|(_, count)| count.from_hosts > 0);
         wire::Figures {
             at,
             cpu: CpuTimes::read().map(|times| times.busy),
             memory: Memory::read().map(|memory| memory.used),
             tasks,
             refused,
-            in_flight: in_flight.into_iter().filter_map(|(task, count)| Some((task, count.ok()?))).collect_map(),
+            in_flight: counts.map(|(task, count)| (task, count.all)).collect_map(),
+            in_flight_from_hosts: from_hosts.map(|(task, count)| (task, count.from_hosts)).collect_map(),
+            proxy,
             metrics,
         }
     })

@@ -13,6 +13,7 @@ use roster_model::{assignment::Assignment, id::TaskId, report::ImageInfo};
 use roster_proto::wire::{
     self, container_request, dispatch_client::DispatchClient, failure, fault_order, live_work::Work, volume_request,
 };
+use roster_proxy::Statistics;
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::transport::Channel;
 
@@ -57,6 +58,9 @@ pub trait Handlers: Send + Sync + 'static {
 
     /// Cumulative resource usage of the whole host and of the requested tasks that are running.
     fn figures(&self, measure: &wire::Measure) -> impl Future<Output = wire::Figures> + Send;
+
+    /// What the node's HTTP proxy has counted. `None`: no proxy runs.
+    fn proxy_statistics(&self) -> impl Future<Output = Result<Option<Statistics>, Failure>> + Send;
 
     /// Runs a user's operation in the task's container until it finishes or the user detaches, which the last output
     /// message reports. Dropping the future earlier also stops the operation in the container.

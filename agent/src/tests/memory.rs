@@ -416,6 +416,10 @@ impl Handlers for MemoryServices {
         wire::Figures::default()
     }
 
+    async fn proxy_statistics(&self) -> Result<Option<roster_proxy::Statistics>, Failure> {
+        Ok(None)
+    }
+
     /// Echoes the input.
     async fn live(&self, task: &TaskId, _: Work, mut input: LiveInput, output: LiveOutput) -> Result<(), Failure> {
         if task.as_str().starts_with("absent") {

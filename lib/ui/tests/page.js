@@ -321,6 +321,8 @@ async function autoscaling() {
 services:
   store: {image: roster-hello, init: true, x-metrics: {queue: echo 30, broken: echo many}}
   packer: {image: roster-hello, init: true, x-autoscale: {min: 0, max: 3, metric: store/queue, target: 20}}
+  api: {image: roster-hello, init: true, x-balance: requests}
+  client: {image: roster-hello, init: true, command: [sh, -c, 'while sleep 0.2; do wget -qO- api:8080; done']}
 `;
   await apply(file);
   await go("services/orders/packer");
@@ -328,6 +330,9 @@ services:
   await go("services/orders/store");
   await see("queue 30", ".metrics");
   await see("which is not a finite number");
+  await go("services/orders/api");
+  for (const text of [/HTTP requests\/s [0-9.]*[1-9]/, "5xx errors/s 0", /Mean latency, ms [0-9]/]) await see(text, ".metrics");
+  await audit("requests");
   await ask("rctl", "rm", "orders");
 }
 

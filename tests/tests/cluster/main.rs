@@ -22,6 +22,7 @@ mod guarantees;
 mod guestbook;
 mod hosts;
 mod http;
+mod http_metrics;
 mod http_names;
 mod images_direct;
 mod images_shared;

@@ -105,8 +105,8 @@ impl OpenRouter {
 }
 
 fn whole(wanted: &Counted) -> String {
-    // A packet passes at most two routers: those of the proxy's host and of this one.
-    let lowest_ttl = UPSTREAM_TTL - 2;
+    // Only the proxy's host and this one decrement it, because the tunnel hides all other hops.
+    let lowest_ttl = UPSTREAM_TTL - 4;
     let mut text = format!(
         "\
 add table inet {TABLE}
