@@ -77,6 +77,21 @@ fn autoscaling_lowers_the_response_time_of_changing_users() {
 
 #[test]
 #[ignore = "needs root"]
+fn added_replicas_help_keep_alive_clients_only_if_requests_are_balanced() {
+    with_results("balancing", |results| {
+        let steps = results.table("steps.csv");
+        // The best repetition, because a quick warm-up may end before the autoscaler has added the replicas.
+        let throughput = |balance: &str| {
+            let runs = steps.iter().filter(|step| step["vary.REPLICAS"] == "4" && step["vary.BALANCE"] == balance);
+            runs.map(|step| number(&step["throughput"])).reduce(f64::max).unwrap()
+        };
+        assert!(throughput("requests") > 2.0 * throughput("connections"), "{steps:?}");
+        assert!(results.text("report.html").contains("add `x-balance: requests` to the service"));
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_policy_scales_queue_workers_from_zero_and_back() {
     with_results("queue-workers", |results| {
         let mut rows = results.table("counts.csv");
