@@ -29,6 +29,7 @@ pub mod page;
 pub mod plans;
 pub mod ports;
 pub mod probes;
+pub mod proxy;
 pub mod recovery;
 pub mod repair;
 pub mod report;

@@ -6,7 +6,7 @@ use clap::Parser;
 use roster_bench::{
     accuracy, churn, cluster_size, clusters, crash_loop, docker_cli, environment, etcd, generators, images, logs,
     orchestrators::{self, System, Workload},
-    outage, overload, page, ports, probes, recovery,
+    outage, overload, page, ports, probes, proxy, recovery,
     report::{Aim, Row, print},
     roster, runtimes, sampling, snapshots, subnets, usage_history, volume_moves, wireguard,
 };
@@ -17,7 +17,7 @@ use roster_tests::{
     lab::cluster::programs,
 };
 
-const BENCHES: [&str; 43] = [
+const BENCHES: [&str; 44] = [
     "apply",
     "network",
     "scale",
@@ -49,6 +49,7 @@ const BENCHES: [&str; 43] = [
     "snapshots",
     "names",
     "routes",
+    "proxy",
     "repair",
     "plan",
     "subnets",
@@ -180,6 +181,7 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             "moves" => volume_moves::measure(!arguments.no_peers, arguments.rounds.map(usize::from))?,
             "names" => clusters::names(effort)?,
             "routes" => clusters::routes()?,
+            "proxy" => proxy::measure(!arguments.no_peers, rounds(proxy::ROUNDS))?,
             "repair" => clusters::repair(effort)?,
             "subnets" => subnets::measure()?,
             "crashes" => crash_loop::measure()?,

@@ -47,7 +47,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     ("test-dependencies", ""),
     ("tests", ""),
-    ("bench", "model proto experiment runtime controller-core controller-planner tests queue"),
+    ("bench", "model proto experiment runtime proxy controller-core controller-planner tests queue"),
     ("queue", ""),
     (
         "fuzz",
