@@ -24,7 +24,7 @@ use tokio::{
 };
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::limits::{CLIENT_IDLE_TIMEOUT, HALF_CLOSE_WINDOW, HEADER_TIMEOUT, LINGER_TIMEOUT};
+use crate::limits::{CLIENT_IDLE_TIMEOUT, HALF_CLOSE_WINDOW, HEADER_TIMEOUT, LINGER_TIMEOUT, STALL_TIMEOUT};
 
 /// Counts a connection as open, for its listener's limit and for draining.
 #[derive(Debug)]
@@ -40,6 +40,7 @@ pub(crate) struct Client {
     pub(crate) address_text: HeaderValue,
     /// Notified when the first request shows that the client speaks HTTP/2.
     pub(crate) http2_detected: Notify,
+    has_stall_timeout: bool,
     writer: OwnedWriteHalf,
     activity: Mutex<Activity>,
     _slot: Slot,
@@ -49,6 +50,10 @@ pub(crate) struct Client {
 struct Activity {
     /// The number of [`Busy`] guards.
     busy: usize,
+    /// The number of those that wait for the client.
+    stalled: usize,
+    /// When that number last changed.
+    last_progress: Instant,
     is_http2: bool,
     last_read: Instant,
     idle_since: Instant,
@@ -58,7 +63,10 @@ struct Activity {
 
 /// While one exists, the connection is not idle.
 #[derive(Debug)]
-pub(crate) struct Busy(Arc<Client>);
+pub(crate) struct Busy {
+    client: Arc<Client>,
+    is_stalled: bool,
+}
 
 /// Dropping it closes the connection without a reset.
 #[derive(Debug)]
@@ -69,14 +77,28 @@ pub(crate) struct ClientSocket {
 }
 
 impl Client {
-    pub(crate) fn new(stream: TcpStream, address: IpAddr, slot: Slot) -> (Arc<Self>, ClientSocket) {
+    pub(crate) fn new(
+        stream: TcpStream,
+        address: IpAddr,
+        has_stall_timeout: bool,
+        slot: Slot,
+    ) -> (Arc<Self>, ClientSocket) {
         let (reader, writer) = stream.into_split();
         let now = Instant::now();
-        let activity = Activity { busy: 0, is_http2: false, last_read: now, idle_since: now, headers_since: Some(now) };
+        let activity = Activity {
+            busy: 0,
+            stalled: 0,
+            last_progress: now,
+            is_http2: false,
+            last_read: now,
+            idle_since: now,
+            headers_since: Some(now),
+        };
         let client = Arc::new(Self {
             address,
             address_text: address.to_string().try_into().expect("an IP address is a valid header value"),
             http2_detected: Notify::new(),
+            has_stall_timeout,
             writer,
             activity: Mutex::new(activity),
             _slot: slot,
@@ -92,17 +114,18 @@ impl Client {
             activity.is_http2 = true;
             self.http2_detected.notify_one();
         }
-        Busy(self.clone())
+        Busy { client: self.clone(), is_stalled: false }
     }
 
     pub(crate) fn is_http2(&self) -> bool {
         self.activity.lock().is_http2
     }
 
-    /// When the connection times out unless a request arrives. `None` while it has one.
+    /// When the connection times out unless the client does something. `None` while the client waits for a replica.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let activity = self.activity.lock();
         match activity.headers_since {
+            _ if activity.stalled > 0 => Some(activity.last_progress + STALL_TIMEOUT),
             _ if activity.busy > 0 => None,
             Some(since) => Some(since + HEADER_TIMEOUT),
             None => Some(activity.idle_since + CLIENT_IDLE_TIMEOUT),
@@ -129,16 +152,29 @@ impl Client {
     }
 }
 
+impl Busy {
+    /// Records whether this body waits for the client.
+    pub(crate) fn set_stalled(&mut self, is_stalled: bool) {
+        if is_stalled != self.is_stalled && self.client.has_stall_timeout {
+            self.is_stalled = is_stalled;
+            let mut activity = self.client.activity.lock();
+            activity.stalled = if is_stalled { activity.stalled + 1 } else { activity.stalled - 1 };
+            activity.last_progress = Instant::now();
+        }
+    }
+}
+
 impl Clone for Busy {
     fn clone(&self) -> Self {
-        self.0.activity.lock().busy += 1;
-        Self(self.0.clone())
+        self.client.activity.lock().busy += 1;
+        Self { client: self.client.clone(), is_stalled: false }
     }
 }
 
 impl Drop for Busy {
     fn drop(&mut self) {
-        let mut activity = self.0.activity.lock();
+        self.set_stalled(false);
+        let mut activity = self.client.activity.lock();
         activity.busy -= 1;
         if activity.busy == 0 {
             activity.idle_since = Instant::now();

@@ -25,8 +25,8 @@ use crate::{
     control::Role,
     forward::{self, Entry, Session},
     limits::{
-        BUFFER_BYTES, CLIENT_CONNECTION_WINDOW, DRAIN_IDLE_TIMEOUT, HEADER_TIMEOUT, LINGER_TIMEOUT, MAX_CLIENT_STREAMS,
-        MAX_HEADER_BYTES, STREAM_WINDOW, TLS_HANDSHAKE_TIMEOUT,
+        BUFFER_BYTES, CLIENT_CONNECTION_WINDOW, DRAIN_IDLE_TIMEOUT, HEADER_TIMEOUT, LINGER_TIMEOUT, MAX_HEADER_BYTES,
+        MAX_REDIRECTED_STREAMS, MAX_ROUTE_STREAMS, STREAM_WINDOW, TLS_HANDSHAKE_TIMEOUT,
     },
     state::State,
 };
@@ -53,7 +53,7 @@ pub(crate) async fn serve(state: Arc<State>, accepted: Accepted) {
         Role::Unknown => return,
     };
     let Ok(stream) = TcpStream::from_std(socket.into()) else { return };
-    let (client, socket) = Client::new(stream, address, slot);
+    let (client, socket) = Client::new(stream, address, role != Role::Redirect, slot);
     let session = Arc::new(Session { state, client, entry, worker });
     // The futures are boxed, so that a connection does not take the memory of both kinds.
     if role != Role::Https {
@@ -79,7 +79,7 @@ fn serve_http(
     Box::pin(async move {
         // Over TLS, hyper detects a disconnect, because that arrives as data.
         let allows_half_close = !matches!(session.entry, Entry::Https);
-        let builder = builder(allows_half_close);
+        let builder = builder(&session.entry, allows_half_close);
         let service = service_fn({
             let session = session.clone();
             move |request: http::Request<_>| {
@@ -110,7 +110,9 @@ fn serve_http(
     })
 }
 
-fn builder(allows_half_close: bool) -> auto::Builder<TokioExecutor> {
+fn builder(entry: &Entry, allows_half_close: bool) -> auto::Builder<TokioExecutor> {
+    let max_streams =
+        if matches!(entry, Entry::Redirected { .. }) { MAX_REDIRECTED_STREAMS } else { MAX_ROUTE_STREAMS };
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -123,9 +125,9 @@ fn builder(allows_half_close: bool) -> auto::Builder<TokioExecutor> {
         .max_buf_size(MAX_HEADER_BYTES);
     builder
         .http2()
-        .max_concurrent_streams(MAX_CLIENT_STREAMS)
+        .max_concurrent_streams(max_streams)
         // A client may cancel all its streams at once, as when their deadline passes.
-        .max_pending_accept_reset_streams(MAX_CLIENT_STREAMS as usize)
+        .max_pending_accept_reset_streams(max_streams as usize)
         .max_header_list_size(MAX_HEADER_BYTES as u32)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CLIENT_CONNECTION_WINDOW)
@@ -138,7 +140,7 @@ async fn time_to_close(session: &Session) {
     let mut changes = session.state.routing.subscribe();
     loop {
         let now = Instant::now();
-        // A header timeout that starts later is due after this check.
+        // A timeout that starts later is due after this check.
         let mut next_check = now + HEADER_TIMEOUT;
         if let Some(deadline) = session.client.deadline() {
             next_check = next_check.min(deadline);
@@ -159,7 +161,7 @@ async fn time_to_close(session: &Session) {
     }
 }
 
-/// Resolves if the client keeps a connection that was shut down: with incomplete headers, or by ignoring GOAWAY.
+/// Resolves if the client keeps a connection that was shut down: with an incomplete message, or by ignoring GOAWAY.
 async fn timed_out_after_shutdown(client: &Client) {
     loop {
         tokio::time::sleep(LINGER_TIMEOUT).await;

@@ -72,7 +72,7 @@ pub(crate) async fn handle(
     busy: Busy,
 ) -> Result<Response<ResponseBody>, h2::Error> {
     let (version, is_grpc) = (request.version(), headers::is_grpc(request.headers()));
-    let mut request = request.map(|incoming| RequestBody::new(incoming, &busy));
+    let mut request = request.map(|incoming| RequestBody::new(incoming, &busy, is_grpc));
     let progress = request.body().progress();
     let mut response = match prepare(&session, &mut request, is_grpc) {
         Ok((target, upgrade)) => {
@@ -85,7 +85,7 @@ pub(crate) async fn handle(
             match result.and_then(|(response, lease)| Ok((check(response, upgrade.is_some())?, lease))) {
                 Ok((response, lease)) => {
                     in_flight.count_response(response.status());
-                    let exchange = Exchange { lease, _in_flight: in_flight, _busy: busy };
+                    let exchange = Exchange { lease, _in_flight: in_flight, busy };
                     let status = response.status();
                     match upgrade {
                         Some(upgrade)

@@ -16,8 +16,10 @@ pub(crate) const MAX_OPEN_FILES: u64 = 1 << 18;
 pub(crate) const MAX_HEADER_BYTES: usize = 64 * 1024;
 /// What is buffered of a body, for each direction of an HTTP/1 connection or an HTTP/2 stream.
 pub(crate) const BUFFER_BYTES: usize = 128 * 1024;
-/// Concurrent streams of a client's HTTP/2 connection.
-pub(crate) const MAX_CLIENT_STREAMS: u32 = 1000;
+/// Concurrent streams of an HTTP/2 connection to a route. Each may need its own connection to a replica.
+pub(crate) const MAX_ROUTE_STREAMS: u32 = 250;
+/// Concurrent streams of a redirected HTTP/2 connection, which may be a whole application's only gRPC channel.
+pub(crate) const MAX_REDIRECTED_STREAMS: u32 = 1000;
 /// Concurrent streams of an HTTP/2 connection to a replica, unless it allows fewer. More get another connection.
 pub(crate) const MAX_UPSTREAM_STREAMS: usize = 100;
 pub(crate) const STREAM_WINDOW: u32 = 256 * 1024;
@@ -29,8 +31,8 @@ pub(crate) const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longer than the pools of nginx, Node.js, Go and cloud load balancers keep a connection, so that they close first.
 pub(crate) const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// How long a client of a route may accept no data.
-pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// How long a client of a route may accept nothing of a response, or send nothing of a body other than gRPC's.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// How long a closing connection is still read. Unread data would cause a reset, which can destroy the response.
 pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A client that closes its side this soon after its request, as `nc` does, still waits for the response.

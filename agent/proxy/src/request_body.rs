@@ -20,6 +20,8 @@ pub(crate) struct RequestBody {
     incoming: Incoming,
     /// `None` if the body is empty.
     upload: Option<(Progress, Busy)>,
+    /// A gRPC stream may be silent for any time.
+    may_pause: bool,
     /// Reading the body makes hyper send `100 Continue`, so that waits for the replica's.
     permission: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
 }
@@ -35,9 +37,9 @@ impl Progress {
 }
 
 impl RequestBody {
-    pub(crate) fn new(incoming: Incoming, busy: &Busy) -> Self {
+    pub(crate) fn new(incoming: Incoming, busy: &Busy, may_pause: bool) -> Self {
         let upload = (!incoming.is_end_stream()).then(|| (Progress::default(), busy.clone()));
-        Self { incoming, upload, permission: None }
+        Self { incoming, upload, may_pause, permission: None }
     }
 
     pub(crate) fn progress(&self) -> Option<Progress> {
@@ -67,7 +69,13 @@ impl Body for RequestBody {
             ready!(permission.as_mut().poll(cx));
             self.permission = None;
         }
-        let frame = ready!(Pin::new(&mut self.incoming).poll_frame(cx)).transpose()?;
+        let frame = Pin::new(&mut self.incoming).poll_frame(cx);
+        if !self.may_pause
+            && let Some((_, busy)) = &mut self.upload
+        {
+            busy.set_stalled(frame.is_pending());
+        }
+        let frame = ready!(frame).transpose()?;
         if (frame.as_ref().is_none_or(Frame::is_trailers) || self.incoming.is_end_stream())
             && let Some((progress, _)) = self.upload.take()
         {

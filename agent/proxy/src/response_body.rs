@@ -24,7 +24,7 @@ type BodyError = Box<dyn Error + Send + Sync>;
 pub(crate) struct Exchange {
     pub(crate) lease: Lease,
     pub(crate) _in_flight: InFlight,
-    pub(crate) _busy: Busy,
+    pub(crate) busy: Busy,
 }
 
 pub(crate) enum ResponseBody {
@@ -39,14 +39,15 @@ pub(crate) enum ResponseBody {
 
 impl ResponseBody {
     pub(crate) const EMPTY: Self = Self::Text(Bytes::new());
-}
 
-impl Body for ResponseBody {
-    type Data = Bytes;
-    type Error = BodyError;
+    fn set_stalled(&mut self, is_stalled: bool) {
+        if let Self::Upstream { exchange, .. } = self {
+            exchange.busy.set_stalled(is_stalled);
+        }
+    }
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        match &mut *self {
+    fn poll_source(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        match self {
             Self::Text(text) if text.is_empty() => Poll::Ready(None),
             Self::Text(text) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(text))))),
             Self::Upstream { body: UpstreamBody::Http1 { incoming, .. }, .. } => {
@@ -71,6 +72,19 @@ impl Body for ResponseBody {
                 Poll::Ready(frame.map(Ok))
             }
         }
+    }
+}
+
+impl Body for ResponseBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        self.set_stalled(false);
+        let frame = ready!(self.poll_source(cx));
+        // hyper asks for the next frame when the client has accepted this one.
+        self.set_stalled(true);
+        Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {

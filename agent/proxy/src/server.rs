@@ -1,6 +1,7 @@
 //! The proxy process: its threads and its control socket.
 
 mod accept;
+mod memory;
 mod sandbox;
 
 use std::{
@@ -55,9 +56,7 @@ pub fn serve(directory: &Path) -> Result<(), ServeError> {
     let socket = bind(directory).map_err(|source| ServeError::Socket { directory: directory.to_owned(), source })?;
     sandbox::raise_open_file_limit()?;
     sandbox::enter(directory).map_err(ServeError::Privileges)?;
-    // With the agent's single malloc arena, the workers would wait for each other.
-    // SAFETY: the arguments are plain integers, and there is no other thread yet.
-    unsafe { nix::libc::mallopt(nix::libc::M_ARENA_MAX, MAX_WORKERS as i32 + 1) };
+    memory::use_arena_per_thread();
     let workers = (0..worker_count).map(|_| start_worker()).collect::<io::Result<Vec<_>>>()?;
     new_runtime()?.block_on(async {
         let socket = UnixListener::from_std(socket)?;
@@ -66,6 +65,7 @@ pub fn serve(directory: &Path) -> Result<(), ServeError> {
         let state = Arc::new(State::new());
         let acceptor = Acceptor::new(state.clone(), workers.clone());
         let mut server = Server { state: state.clone(), workers, acceptor, program: None, warnings: Vec::new() };
+        tokio::spawn(memory::release_after_peaks(state.clone()));
         let drained = async {
             let deadline = state.draining().await + DRAIN_TIMEOUT;
             // Exiting closes the streams that are still open then.

@@ -18,7 +18,7 @@ use socket2::{Domain, Socket, Type};
 
 use crate::{
     control::{FileId, Listener, ListenerInfo, Role},
-    limits::{SEND_TIMEOUT, TCP_KEEPALIVE},
+    limits::{STALL_TIMEOUT, TCP_KEEPALIVE},
     table::Table,
 };
 
@@ -155,7 +155,7 @@ fn listen(role: Role, address: SocketAddr) -> io::Result<OwnedFd> {
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_keepalive(&TCP_KEEPALIVE)?;
     if role != Role::Redirect {
-        socket.set_tcp_user_timeout(Some(SEND_TIMEOUT))?;
+        socket.set_tcp_user_timeout(Some(STALL_TIMEOUT))?;
     }
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;

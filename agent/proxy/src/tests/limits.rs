@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::limits::{
-    CLIENT_IDLE_TIMEOUT, DRAIN_IDLE_TIMEOUT, HEADER_TIMEOUT, MAX_HEADER_BYTES, MAX_REQUESTS, TLS_HANDSHAKE_TIMEOUT,
+    CLIENT_IDLE_TIMEOUT, DRAIN_IDLE_TIMEOUT, HEADER_TIMEOUT, LINGER_TIMEOUT, MAX_HEADER_BYTES, MAX_REQUESTS,
+    STALL_TIMEOUT, TLS_HANDSHAKE_TIMEOUT,
 };
 
 #[tokio::test]
@@ -67,6 +68,40 @@ async fn slow_handshakes_and_headers_time_out_before_idle_connections_and_slow_r
     mock.release(2);
     for (pending, _client) in waiting {
         assert_eq!(pending.answer().await.status, 200);
+    }
+}
+
+#[tokio::test]
+async fn a_client_of_a_route_may_not_stall_a_body_except_a_grpc_stream() {
+    let (proxy, _mock) = Proxy::with_mock().await;
+    let grpc = request("/echo", &[("content-type", "application/grpc")]);
+    let mut streams = Vec::new();
+    for (address, request) in [(proxy.redirect, post("/echo", "")), (proxy.http, grpc)] {
+        let (mut client, (request, upload)) = (Client::http2(address).await, streaming(request));
+        streams.push((client.begin(request).await.head().await, upload, client));
+    }
+    let head = "POST /echo HTTP/1.1\r\nHost: shop.example\r\nContent-Length: 9\r\n\r\n";
+    let mut silent = send_text(proxy.http, head).await;
+    read_head(&mut silent).await;
+    // This client never opens its window for the response.
+    let stream = TcpStream::connect(proxy.http).await.unwrap();
+    let (mut sender, connection) =
+        h2::client::Builder::new().initial_window_size(0).handshake::<_, bytes::Bytes>(stream).await.unwrap();
+    tokio::spawn(connection);
+    let (response, mut upload) =
+        sender.send_request(request("http://shop.example/echo", &[]).map(drop), false).unwrap();
+    upload.send_data("data".into(), true).unwrap();
+    let _unread = soon(response).await.unwrap();
+    assert_eq!(proxy.service().in_flight, 4);
+
+    for _ in 0..20 {
+        skip_time(STALL_TIMEOUT + LINGER_TIMEOUT).await;
+    }
+    until("the stalled requests have ended", || proxy.service().in_flight == 2).await;
+    assert_eq!(read_rest(&mut silent).await, "");
+    for (mut response, upload, _client) in streams {
+        upload.send(hyper::body::Frame::data("late".into())).unwrap();
+        assert_eq!(next_data(&mut response).await, "late");
     }
 }
 
