@@ -5,6 +5,7 @@
 //! which the listener does, and scheduling decisions.
 
 mod builds;
+mod certificates;
 pub(crate) mod checks;
 pub(crate) mod cluster;
 mod containers;
@@ -153,7 +154,7 @@ impl Control for Api {
         let is_trusted = !files::is_viewer(&extensions);
         let mut known = KnownImages::default();
         let mut stack = match (request.earlier, request.service) {
-            (Some(earlier), _) => version_gate::known_to_all(&state, history::earlier(&state, &earlier)?.0)?,
+            (Some(earlier), _) => self.earlier_stack(&state, &earlier).await?.0,
             (None, Some(_)) if request.prune => {
                 return Err(Status::invalid_argument("field prune: cannot be used with `service`"));
             }
@@ -167,6 +168,7 @@ impl Control for Api {
                 stack.disabled_services.extend(unselected);
                 known = local_pins::pin(&state, &self.broker, &mut stack).await;
                 files::refuse_guesses(&Request::from_parts(metadata, extensions, ()), &stack)?;
+                certificates::check_stack(&self.vault, &state, &stack).await?;
                 self.vault.seal(&state, stack, true).await?
             }
         };
@@ -192,14 +194,15 @@ impl Control for Api {
         let mut known = KnownImages::default();
         let (stack, again) = match request.earlier {
             Some(earlier) => {
-                let (stack, number) = history::earlier(&state, &earlier)?;
+                let (stack, number) = self.earlier_stack(&state, &earlier).await?;
                 refuse_missing_images(&state, &self.broker, &stack).await?;
-                (version_gate::known_to_all(&state, stack)?, Some(number))
+                (stack, Some(number))
             }
             None => {
                 let stack = version_gate::known_to_all(&state, checked_stack(request.stack)?)?;
                 let mut stack = partial_stack::select(stack, &request.services, request.prune)?;
                 known = local_pins::pin(&state, &self.broker, &mut stack).await;
+                certificates::check_stack(&self.vault, &state, &stack).await?;
                 (self.vault.seal(&state, stack, false).await?, None)
             }
         };
@@ -492,6 +495,17 @@ impl Api {
         };
         let ignores_other_stacks = state.controllers_support(STACK_CONFLICTS);
         Findings { image_architectures, never_up, ignores_other_stacks, ..data }
+    }
+
+    /// The stack that a rollback applies, and the number of its revision.
+    async fn earlier_stack(
+        &self,
+        state: &ClusterState,
+        earlier: &wire::EarlierStack,
+    ) -> Result<(StackSpec, u32), Status> {
+        let (mut stack, number) = history::earlier(state, earlier)?;
+        certificates::restore_if_needed(&self.vault, state, &mut stack, number).await;
+        Ok((version_gate::known_to_all(state, stack)?, number))
     }
 
     async fn change(&self, requester: Requester, command: Command) -> Reply<wire::ChangeResponse> {

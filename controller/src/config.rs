@@ -100,6 +100,10 @@ pub struct Config {
     #[arg(skip)]
     pub is_after_boot: bool,
 
+    /// Only the daemon sets this, so that a controller in a test's process contacts no CA. Not a flag.
+    #[arg(skip)]
+    pub orders_certificates: bool,
+
     /// How often to replicate and garbage-collect the nodes' images (1s to 24h)
     ///
     /// An image that a user loaded or built is copied to another node if two consecutive checks find it on only one

@@ -6,6 +6,7 @@
 
 pub mod autoscale;
 pub(crate) mod backups;
+pub(crate) mod certificates;
 mod clock_steps;
 pub mod containers;
 pub mod data;

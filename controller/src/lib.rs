@@ -20,6 +20,7 @@
 
 pub mod api;
 mod auth;
+mod certificate_bundle;
 pub mod clocks;
 pub mod cluster;
 pub mod config;
@@ -393,6 +394,8 @@ async fn serve(
     let reconciler = Reconciler::new(cluster.clone(), broker.clone(), metrics.clone());
     let data = leader::data::Data::new(cluster.clone(), broker.clone());
     let written_volumes = leader::written_volumes::run(cluster.clone(), broker.clone());
+    let certificates =
+        leader::certificates::run(cluster.clone(), vault.clone(), route_acks.clone(), config.orders_certificates);
     let deletions = leader::containers::run(cluster.clone(), broker.clone());
     let images = Images::new(cluster.clone(), broker.clone(), config.image_care);
     let usage: Arc<UsageStore> = Arc::default();
@@ -451,6 +454,7 @@ async fn serve(
     servers.spawn(until_stopped(Box::pin(reconciler.run())));
     let backups = leader::backups::run(cluster.clone(), vault.clone(), config.home().backups());
     servers.spawn(until_stopped(Box::pin(backups)));
+    servers.spawn(until_stopped(Box::pin(certificates)));
     servers.spawn(until_stopped(Box::pin(vault.keep())));
     servers.spawn(until_stopped(Box::pin(faults.run())));
     servers.spawn(until_stopped(Box::pin(data.run())));

@@ -95,7 +95,7 @@ fn start(config: Config) -> Result<(), Fatal> {
             tokio::time::sleep(exit_reason::CLEAR_AFTER).await;
             previous_exit.clear();
         });
-        Ok(run(config, listeners, shutdown).await?)
+        Ok(run(Config { orders_certificates: true, ..config }, listeners, shutdown).await?)
     })
 }
 

@@ -36,6 +36,7 @@ mod rollout;
 mod routes;
 mod security;
 pub mod settings;
+mod site_certificates;
 mod slots;
 mod snapshots;
 mod stable_addresses;
@@ -94,6 +95,10 @@ pub use self::{
     requests::{MAX_REQUEST_ID, REQUESTS_KEPT},
     rollout::{Earlier, Rollout},
     security::{AuthorityRecord, Grant, Holder, Secret, Security, TokenRecord, TokenRole, UserRecord, UserRole},
+    site_certificates::{
+        AcmeOrder, CertificateStep, FailureKind, IssuedCertificate, OrderFailure, SiteCertificate, SiteCertificates,
+        SuppliedCertificate, Validity, acme_file,
+    },
     slots::{Tasks, has_short_history, sticky_node},
     snapshots::{MissedSnapshots, SnapshotStep},
     stable_addresses::{Reservation, Reservations},
@@ -131,6 +136,7 @@ pub struct ClusterState {
     pub missed_tags: OrdMap<NodeId, MissedTags>,
     /// Secrets and configs.
     pub files: OrdMap<FileId, Arc<StoredFile>>,
+    pub site_certificates: SiteCertificates,
     /// The applied revisions of each stack.
     pub history: OrdMap<StackName, Arc<History>>,
     /// The desired members and their roles.

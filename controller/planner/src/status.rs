@@ -1,6 +1,7 @@
 //! What users are told about services and placements.
 
 pub(crate) mod assessment;
+mod certificates;
 pub(crate) mod choices;
 mod data_warnings;
 pub(crate) mod view;

@@ -9,7 +9,7 @@ use roster_proto::{
 use tonic::{Request, Response, Status};
 
 use super::{
-    Api, Reply, read,
+    Api, Reply, certificates, read,
     version_gate::{FEATURES, all_know},
 };
 use crate::{
@@ -54,6 +54,9 @@ impl Files for Api {
             return Err(Status::invalid_argument(format!("{file} is larger than {} MiB", MAX_FILE >> 20)));
         }
         all_know(&self.cluster.read(), FEATURES, UNKNOWN)?;
+        if replace {
+            certificates::check_replacement(&self.cluster.read(), &file, &content)?;
+        }
         let sealed = self.vault.seal_one(&file, &content).await?;
         self.change(requester, Command::CreateFile { file, sealed, replace, labels }).await
     }

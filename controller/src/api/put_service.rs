@@ -8,7 +8,7 @@ use roster_model::{
 use roster_proto::wire;
 use tonic::{Request, Response, Status};
 
-use super::{Api, Reply, history, partial_stack::whole_stack, plain, validate::validated, version_gate};
+use super::{Api, Reply, certificates, history, partial_stack::whole_stack, plain, validate::validated, version_gate};
 use crate::{
     forward::requester,
     status::{invalid_id, malformed},
@@ -29,6 +29,7 @@ pub(super) async fn put(api: &Api, request: Request<wire::PutServiceRequest>) ->
         });
     }
     let mut stack = version_gate::known_to_all(&state, validated(stack)?)?;
+    certificates::check_stack(&api.vault, &state, &stack).await?;
     let record = history::record(&state, &stack, by, None)?;
     // Applying the others would start those that are stopped, and give them secrets that were replaced meanwhile.
     stack.services.retain(|name, _| *name == id.name);

@@ -1,10 +1,12 @@
-//! Sends the contents of a node's secrets and configs to its agent on request. This uses a separate stream, so that it
-//! does not delay the session's heartbeats.
+//! Sends the contents of a node's secrets and configs, and of the routes' certificates, to its agent on request. This
+//! uses a separate stream, so that it does not delay the session's heartbeats.
 
 use std::{pin::Pin, sync::Arc};
 
 use futures::{Stream, StreamExt, stream};
+use roster_controller_core::state::acme_file;
 use roster_model::{
+    collect::CollectBTree,
     id::NodeId,
     spec::{FileId, Sealed},
 };
@@ -16,7 +18,7 @@ use crate::{forward::Origin, status::invalid_id};
 
 pub(super) type Contents = Pin<Box<dyn Stream<Item = Result<wire::FileContent, Status>> + Send>>;
 
-/// The contents of the requested revisions that the node's tasks need. Other revisions are silently omitted.
+/// The contents of the requested revisions that the node's tasks or the routes need. Others are silently omitted.
 pub(super) fn contents(
     dispatcher: &Dispatcher,
     origin: Option<&Origin>,
@@ -27,7 +29,15 @@ pub(super) fn contents(
     let state = dispatcher.cluster.read();
     let set = state.assignment_set(&node);
     let needed = set.files();
+    let served = |(host, secret): (&str, Option<FileId>)| {
+        let sealed = state.served_certificate(host, secret.as_ref())?;
+        Some((&sealed.revision, (secret.unwrap_or_else(acme_file), sealed)))
+    };
+    let certificates = state.https_hosts().into_iter().filter_map(served).collect_map();
     let sealed = |revision: &String| -> Option<(FileId, Arc<Sealed>)> {
+        if let Some((file, sealed)) = certificates.get(revision) {
+            return Some((file.clone(), Arc::new(Sealed::clone(sealed))));
+        }
         let file = *needed.get(revision.as_str())?;
         Some((file.clone(), state.files.get(file)?.contents.get(revision)?.clone()))
     };

@@ -4,7 +4,7 @@
 //! Only nodes with a session count: an unreachable node cannot be waited for, and one that reconnects starts from
 //! scratch.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use parking_lot::Mutex;
 use roster_model::id::{NodeId, Version};
@@ -66,6 +66,16 @@ impl RouteAcks {
             all.progress.values().filter(|it| it.reached < it.sent).map(|it| it.node.clone()).collect();
         behind.sort_unstable();
         behind
+    }
+
+    /// The nodes whose routing has reached this version.
+    pub(crate) fn nodes_at(&self, version: Version) -> HashSet<NodeId> {
+        let all = self.all.lock();
+        all.progress
+            .values()
+            .filter(|progress| progress.reached >= version)
+            .map(|progress| progress.node.clone())
+            .collect()
     }
 
     pub(super) fn everywhere(&self) -> watch::Receiver<Version> {

@@ -84,6 +84,13 @@ pub(super) fn encode(
     gauges("volume_missed_snapshots", "Failed attempts since the volume's last snapshot", missed)?;
     gauges("volume_snapshot_age_seconds", "Age of the volume's last automatic snapshot", ages)?;
 
+    let expiries = state.https_hosts().into_iter().map(|(host, secret)| {
+        let expiry = state.served_validity(host, secret.as_ref()).map_or(0, |validity| validity.not_after.0);
+        (vec![("host", host.to_owned())], Duration::from_micros(expiry).as_secs_f64())
+    });
+    let help = "When the certificate of a route's host name expires; 0 if it has none";
+    gauges("route_certificate_expiry_timestamp_seconds", help, expiries.collect())?;
+
     let nodes = |series: fn(&Node) -> (Labels, f64)| state.nodes.values().map(|node| series(node)).collect();
     let ready = |node: &Node| (vec![("node", node.id.to_string())], f64::from(node.state == NodeState::Ready));
     gauges("node_ready", "1 if the node's agent responds", nodes(ready))?;

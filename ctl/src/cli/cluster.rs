@@ -152,6 +152,8 @@ Settings:
   overlay-encryption         on: encrypt that traffic if every host's kernel has WireGuard; off: never [on]
   rebalance                  on: replicas move to nodes that join or return, for an even spread; off: never [on]
   subnet-pool                the range from which each new network gets a /20 subnet [10.192.0.0/10]
+  acme-directory             the URL of the CA that issues routes' certificates [Let's Encrypt]
+  trusted-proxies            subnets whose X-Forwarded headers are kept, separated by commas [none]
 
 Examples:
   rctl cluster set replace-controller-after=2m
@@ -326,7 +328,7 @@ pub struct Confirm {
     pub yes: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Setting {
     /// Zero means never, here and in `BrakeFor`.
     ReplaceControllerAfter(Duration),
@@ -337,6 +339,9 @@ pub enum Setting {
     OverlayEncryption(bool),
     Rebalance(bool),
     SubnetPool(Subnet),
+    /// The controller validates this and `TrustedProxies`.
+    AcmeDirectory(String),
+    TrustedProxies(String),
 }
 
 fn setting(text: &str) -> Result<Setting, String> {
@@ -355,6 +360,9 @@ fn setting(text: &str) -> Result<Setting, String> {
         "overlay-encryption" => on_or_off(value).map(Setting::OverlayEncryption),
         "rebalance" => on_or_off(value).map(Setting::Rebalance),
         "subnet-pool" => value.parse::<Subnet>().map(Setting::SubnetPool).map_err(|error| error.to_string()),
+        "acme-directory" => Ok(Setting::AcmeDirectory(value.to_owned())),
+        "trusted-proxies" if value == "none" => Ok(Setting::TrustedProxies(String::new())),
+        "trusted-proxies" => Ok(Setting::TrustedProxies(value.to_owned())),
         _ => Err(format!("{key:?} is not a setting: `rctl cluster set --help` lists them")),
     }
 }

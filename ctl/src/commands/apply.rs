@@ -1,6 +1,7 @@
 //! `apply` and `plan`.
 
 mod addresses;
+mod certificates;
 mod first_starts;
 pub(super) mod review;
 mod rollback;
@@ -78,6 +79,7 @@ pub(super) async fn apply(args: cli::Apply, options: &ConnectOptions) -> Result<
     if ending == Outcome::Done && !waiting.detach {
         project.warn_of_late_writes().await;
         first_starts::warn_of_interrupted(&client, &plan).await;
+        certificates::wait_and_warn(&client, &loaded.stack).await;
         if !args.quiet {
             addresses::print(&client, &loaded.stack).await;
         }

@@ -126,6 +126,12 @@ async fn set(settings: Vec<Setting>, transport: &Transport) -> Result<Outcome, E
                 return Err(Error::Refused(text.to_owned()));
             }
             Setting::SubnetPool(pool) => wanted.subnet_pool = Some(pool.to_string()),
+            Setting::AcmeDirectory(_) | Setting::TrustedProxies(_) if wanted.acme_directory.is_none() => {
+                let text = "the controllers do not know acme-directory and trusted-proxies yet: run `rctl cluster upgrade` first";
+                return Err(Error::Refused(text.to_owned()));
+            }
+            Setting::AcmeDirectory(url) => wanted.acme_directory = Some(url),
+            Setting::TrustedProxies(subnets) => wanted.trusted_proxies = Some(subnets),
         }
     }
     let now = client.configure(wanted).await?.into_inner();

@@ -101,12 +101,12 @@ async fn preparations(client: &Client, services: &[ServiceView], tasks: &mut [Ta
     }
     let failed =
         services.iter().filter(|view| view.assessment.problem == Some(Problem::UpdateFailed) && view.updated == 0);
-    let data_warnings = services.iter().flat_map(|view| &view.assessment.data_warnings).collect_set();
+    let warnings = services.iter().flat_map(|view| view.assessment.warnings()).collect_set();
     downloads
         .iter()
         .map(render::diagnosis::download)
         .chain(failed.map(|view| clean(&list::service_line(view, &[]))))
-        .chain(data_warnings.into_iter().map(|warning| notice::warning(warning)))
+        .chain(warnings.into_iter().map(|warning| notice::warning(warning)))
         .collect()
 }
 

@@ -124,7 +124,7 @@ async fn diagnose(client: &Client, filter: wire::Filter, tasks: &[Task]) -> Resu
             .iter()
             .map(|download| render::diagnosis::download(download) + "\n"),
     );
-    for warning in services.iter().flat_map(|view| &view.assessment.data_warnings).collect_set() {
+    for warning in services.iter().flat_map(|view| view.assessment.warnings()).collect_set() {
         text += &(notice::warning(warning) + "\n");
     }
     Ok(if text.is_empty() { text } else { format!("\n{text}") })

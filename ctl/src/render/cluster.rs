@@ -124,7 +124,7 @@ fn controllers(view: &ClusterView, wide: bool) -> Table {
 }
 
 pub fn settings(settings: &wire::ClusterSettings) -> String {
-    SettingsView::new(settings).pairs().map(|pair| pair + "\n").concat()
+    SettingsView::new(settings).pairs().join("\n") + "\n"
 }
 
 fn state_cell(state: State) -> Cell {

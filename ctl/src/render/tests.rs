@@ -469,6 +469,8 @@ fn cluster_of_four() -> wire::ClusterStatus {
             overlay_encryption: Some(true),
             rebalance: Some(true),
             subnet_pool: Some("10.192.0.0/10".into()),
+            acme_directory: Some("https://ca.example/directory".into()),
+            trusted_proxies: Some("192.0.2.0/24,2001:db8::/32".into()),
         }),
         brake: Some(wire::Brake {
             cold_start: false,

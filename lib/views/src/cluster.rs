@@ -117,6 +117,9 @@ pub struct SettingsView {
     pub overlay_encryption: bool,
     pub rebalance: bool,
     pub subnet_pool: String,
+    /// `None`: the controllers are too old to have this setting and the next.
+    pub acme_directory: Option<String>,
+    pub trusted_proxies: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -165,13 +168,15 @@ impl SettingsView {
             overlay_encryption: settings.overlay_encryption.unwrap_or(false),
             rebalance: settings.rebalance.unwrap_or(false),
             subnet_pool: settings.subnet_pool.clone().unwrap_or_else(|| Subnet::DEFAULT_POOL.to_string()),
+            acme_directory: settings.acme_directory.clone(),
+            trusted_proxies: settings.trusted_proxies().split_terminator(',').map(str::to_owned).collect(),
         }
     }
 
     /// The settings in the syntax of `rctl cluster set`.
-    pub fn pairs(&self) -> [String; 8] {
+    pub fn pairs(&self) -> Vec<String> {
         let on_or_off = |on| if on { "on" } else { "off" };
-        [
+        let mut pairs = vec![
             format!("replace-controller-after={}", self.replace_controller_after),
             format!("brake-for={}", self.brake_for),
             format!("certificate-lifetime={}", self.certificate_lifetime),
@@ -180,7 +185,12 @@ impl SettingsView {
             format!("overlay-encryption={}", on_or_off(self.overlay_encryption)),
             format!("rebalance={}", on_or_off(self.rebalance)),
             format!("subnet-pool={}", self.subnet_pool),
-        ]
+        ];
+        if let Some(directory) = &self.acme_directory {
+            let proxies = if self.trusted_proxies.is_empty() { "none".into() } else { self.trusted_proxies.join(",") };
+            pairs.extend([format!("acme-directory={directory}"), format!("trusted-proxies={proxies}")]);
+        }
+        pairs
     }
 }
 

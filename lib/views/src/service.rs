@@ -32,6 +32,9 @@ pub struct ServiceInfo {
     /// Missed snapshots of its volumes, and data that a lost node has brought back.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub data_warnings: Vec<String>,
+    /// The certificates of its routes that are missing, cannot be renewed, or expire soon.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub certificate_warnings: Vec<String>,
     pub hold: Option<HoldInfo>,
     pub ports: Vec<String>,
     /// The URLs of its `x-route`.
@@ -82,6 +85,7 @@ impl ServiceInfo {
             state: view.state().to_string(),
             moves_wait_for: view.assessment.blocked_moves.as_ref().map(|it| it.waits_for.clone()),
             data_warnings: view.assessment.data_warnings.clone(),
+            certificate_warnings: view.assessment.certificate_warnings.clone(),
             image: view.spec.task.image.clone(),
             wanted: view.wanted,
             up: view.up,

@@ -59,6 +59,18 @@ pub struct Assessment {
     /// The update has failed, but is retried when other services of its stack have been updated.
     #[serde(default)]
     pub awaits_retry: bool,
+    /// The certificates of its routes that are missing, cannot be renewed, or expire soon.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub certificate_warnings: Vec<String>,
+    /// The first attempt to get or check one of its certificates has no result yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_certificate: bool,
+}
+
+impl Assessment {
+    pub fn warnings(&self) -> impl Iterator<Item = &String> {
+        self.data_warnings.iter().chain(&self.certificate_warnings)
+    }
 }
 
 /// Tasks that Roster would stop if the service's disruption budget allowed it.

@@ -27,6 +27,8 @@ impl From<Assessment> for wire::Assessment {
             data_warnings: it.data_warnings,
             is_starting: it.is_starting,
             awaits_retry: it.awaits_retry,
+            certificate_warnings: it.certificate_warnings,
+            awaits_certificate: it.awaits_certificate,
         }
     }
 }
@@ -45,6 +47,8 @@ impl TryFrom<wire::Assessment> for Assessment {
             data_warnings: it.data_warnings,
             is_starting: it.is_starting,
             awaits_retry: it.awaits_retry,
+            certificate_warnings: it.certificate_warnings,
+            awaits_certificate: it.awaits_certificate,
         })
     }
 }

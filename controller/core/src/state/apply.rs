@@ -33,6 +33,7 @@ mod rollout;
 mod routes;
 mod runs;
 mod security;
+mod site_certificates;
 mod snapshots;
 mod stack;
 mod stop;
@@ -159,6 +160,8 @@ impl ClusterState {
             | Command::RecordCopies { .. }
             | Command::AdvanceSnapshot { .. }
             | Command::NotePreparation { .. }
+            | Command::UseAcmeKey { .. }
+            | Command::AdvanceCertificate { .. }
             | Command::UseFilesKey { .. } => {}
             // Users' plans stay valid: these change how many tasks run, not specs or nodes.
             Command::ApplyPlan { .. } | Command::Autoscale { .. } => self.plan_base = version,
@@ -402,6 +405,14 @@ impl<'a> Edit<'a> {
             Command::RemoveFiles { files } => self.remove_files(files),
             Command::UseFilesKey { id } => {
                 self.use_files_key(id);
+                Ok(())
+            }
+            Command::UseAcmeKey { key } => {
+                self.use_acme_key(key);
+                Ok(())
+            }
+            Command::AdvanceCertificate { host, step } => {
+                self.advance_certificate(host, step);
                 Ok(())
             }
             Command::InitCluster { cluster, authority } => self.init_cluster(cluster, authority),

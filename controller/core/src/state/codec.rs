@@ -17,9 +17,10 @@ use roster_model::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    Brake, ClusterState, Forgotten, History, LostChanges, MissedTags, Network, Pack, Security, Service, StoredFile,
-    Volume, VolumeCopy, VolumeMove, brake::Departed, command::Entry, controllers::ControllerInfo, index::Index,
-    networks::Addresses, requests::Answered, settings::Settings, stable_addresses::Reservation, timeline::Timeline,
+    Brake, ClusterState, Forgotten, History, LostChanges, MissedTags, Network, Pack, Security, Service,
+    SiteCertificates, StoredFile, Volume, VolumeCopy, VolumeMove, brake::Departed, command::Entry,
+    controllers::ControllerInfo, index::Index, networks::Addresses, requests::Answered, settings::Settings,
+    stable_addresses::Reservation, timeline::Timeline,
 };
 use crate::message_pack;
 
@@ -90,6 +91,8 @@ struct SnapshotRef<'a> {
     address_reservations: Vec<&'a Reservation>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     missed_tags: Vec<(&'a NodeId, Vec<(&'a String, &'a String)>)>,
+    #[serde(skip_serializing_if = "super::is_default")]
+    site_certificates: SiteCertificates,
 }
 
 #[derive(Deserialize)]
@@ -143,6 +146,8 @@ struct Snapshot {
     address_reservations: Vec<Reservation>,
     #[serde(default)]
     missed_tags: Vec<(NodeId, Vec<(String, String)>)>,
+    #[serde(default)]
+    site_certificates: SiteCertificates,
 }
 
 impl ClusterState {
@@ -172,6 +177,7 @@ impl ClusterState {
             stable_addresses: self.stable_addresses,
             address_reservations: self.reservations.iter().collect(),
             networks: self.networks.values().map(Arc::as_ref).collect(),
+            site_certificates: self.site_certificates.clone(),
             files: self.files.values().map(Arc::as_ref).collect(),
             history: self.history.values().map(Arc::as_ref).collect(),
             faults: self.faults.values().map(Arc::as_ref).collect(),
@@ -215,6 +221,7 @@ impl ClusterState {
                 .collect(),
             volume_moves: snapshot.volume_moves.into_iter().map(|moved| (moved.id, moved)).collect(),
             volume_copies: snapshot.volume_copies.into_iter().map(|copy| (copy.name.clone(), copy)).collect(),
+            site_certificates: snapshot.site_certificates,
             files: snapshot.files.into_iter().map(|file| (file.id.clone(), file)).collect(),
             history: snapshot.history.into_iter().map(|history| (history.stack.clone(), history)).collect(),
             faults: snapshot.faults.into_iter().map(|fault| (fault.id.clone(), fault)).collect(),

@@ -27,8 +27,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::refusal::Refusal;
 use super::{
-    AuthorityRecord, Directory, Grant, Holder, MoveOptions, MoveStep, OneOff, Record, Secret, SnapshotStep, TokenRole,
-    UserRole, VolumeCopy,
+    AuthorityRecord, CertificateStep, Directory, Grant, Holder, MoveOptions, MoveStep, OneOff, Record, Secret,
+    SnapshotStep, TokenRole, UserRole, VolumeCopy,
     preparation::{Preparation, PreparationFailure},
     settings::Settings,
 };
@@ -452,6 +452,15 @@ pub enum Command {
     /// A user is about to send these tasks a signal to terminate: see `TaskStatus::was_signaled`.
     MarkSignaled {
         tasks: BTreeSet<TaskId>,
+    },
+    /// Sets the key of the cluster's ACME account. Ignored if there is one already.
+    UseAcmeKey {
+        key: Sealed,
+    },
+    /// Changes the record of a route's host name.
+    AdvanceCertificate {
+        host: String,
+        step: CertificateStep,
     },
 }
 

@@ -12,7 +12,7 @@ use roster_model::{
 
 use super::{
     ClusterState, CopyReason, Rollout, Service,
-    settings::{is_default_pool, is_default_renewal},
+    settings::{is_default_directory, is_default_pool, is_default_renewal},
 };
 use crate::protocol::{
     ACCESS_END, ANONYMOUS_VOLUMES, COLD_START, CONVERGENCE, DATA, FALLBACK, FEATURES, IMAGE_ARCHITECTURES, JOURNALD,
@@ -136,6 +136,11 @@ impl ClusterState {
             (needs_moves, MOVES),
             (!self.missed_tags.is_empty(), MISSED_TAGS),
             (!is_default_pool(&self.settings.subnet_pool), SUBNET_POOL),
+            (!super::is_default(&self.site_certificates), crate::protocol::PROXY),
+            (
+                !is_default_directory(&self.settings.acme_directory) || !self.settings.trusted_proxies.is_empty(),
+                crate::protocol::PROXY,
+            ),
             (self.stable_addresses, STABLE_ADDRESSES),
             (needs_last_nodes, ANONYMOUS_VOLUMES),
         ];

@@ -40,10 +40,13 @@ impl StoredFile {
 }
 
 impl ClusterState {
-    /// The services that use the file, by their latest spec or one that a task still runs.
+    /// The services that use the file, by their latest spec or one that a task still runs, or as a certificate.
     pub fn users_of_file<'a>(&'a self, id: &'a FileId) -> impl Iterator<Item = &'a ServiceId> {
         let uses = move |spec: &&Arc<TaskSpec>| spec.files.iter().any(|mount| mount.file == *id);
-        let in_force = move |service: &&Arc<Service>| self.specs_in_force(service).any(|spec| uses(&spec));
+        let in_force = move |service: &&Arc<Service>| {
+            self.specs_in_force(service).any(|spec| uses(&spec))
+                || !service.removing && service.spec.certificate_files().any(|secret| secret == *id)
+        };
         self.services.values().filter(in_force).map(|service| &service.id)
     }
 
@@ -58,12 +61,21 @@ impl ClusterState {
         for mount in specs.flat_map(|spec| &spec.files).chain(configs) {
             used.entry(&mount.file).or_default().insert(&mount.revision);
         }
+        // Routes always use the current content.
+        for service in self.services.values() {
+            let earlier = service.rollout.earlier.iter().flat_map(|earlier| earlier.spec.certificate_files());
+            for file in service.spec.certificate_files().chain(earlier).filter_map(|secret| self.files.get(&secret)) {
+                used.entry(&file.id).or_default().insert(&file.revision);
+            }
+        }
         used
     }
 
     /// Drops all secrets and configs of a state whose key is lost. Their contents must be supplied again.
+    /// Certificates are ordered again.
     pub fn forget_files(&mut self) {
         self.files = OrdMap::new();
+        self.site_certificates = Default::default();
         // The configs in the history cannot be decrypted either.
         let histories = std::mem::take(&mut self.history).into_iter();
         self.history = histories.filter(|(_, it)| it.revisions.iter().all(|it| it.configs.is_empty())).collect();

@@ -51,7 +51,8 @@ pub struct Revision {
     /// The services that had not come up when the next revision was applied.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub never_up: BTreeSet<ServiceName>,
-    /// The contents of the stack's own configs. Secrets are not kept: a rollback must not restore an old password.
+    /// The contents of the stack's own configs and certificates. Other secrets are not kept: a rollback must not restore
+    /// an old password.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub configs: BTreeMap<FileId, Arc<Sealed>>,
     /// The pins that restarts have renewed. A rollback returns to the images that the revision ran last.
@@ -145,14 +146,16 @@ impl Revision {
 }
 
 impl ClusterState {
-    /// The revision's stack, ready to apply again, with its secrets as they are now. `Err` is a file that no longer
-    /// exists.
+    /// The revision's stack, ready to apply again, with its secrets as they are now, or its own copy of a certificate that
+    /// is gone. `Err` is a file that no longer exists.
     pub fn again(&self, revision: &Revision, mut stack: StackSpec) -> Result<StackSpec, FileId> {
         for (id, source) in &mut stack.files {
             if let FileSource::Kept { revision: then } = source {
                 let now = self.files.get(id);
                 *source = match (id.kind, revision.configs.get(id), now) {
-                    (FileKind::Config, Some(sealed), _) => FileSource::Sealed(Sealed::clone(sealed)),
+                    (FileKind::Config, Some(sealed), _) | (FileKind::Secret, Some(sealed), None) => {
+                        FileSource::Sealed(Sealed::clone(sealed))
+                    }
                     (FileKind::Secret, _, Some(file)) => FileSource::Kept { revision: file.revision.clone() },
                     (_, _, Some(file)) if file.revision == *then => continue,
                     _ => return Err(id.clone()),

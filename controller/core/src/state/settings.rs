@@ -26,6 +26,12 @@ pub struct Settings {
     /// The range from which new networks get their subnets.
     #[serde(skip_serializing_if = "is_default_pool")]
     pub subnet_pool: Subnet,
+    /// The URL of the CA from which the certificates of routes are ordered.
+    #[serde(skip_serializing_if = "is_default_directory")]
+    pub acme_directory: String,
+    /// The subnets, in CIDR notation, of the clients whose forwarding headers the HTTP proxies keep.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub trusted_proxies: Vec<String>,
 }
 
 /// The prefix length of the subnets that are allocated from the pool: 4,094 addresses each.
@@ -33,6 +39,12 @@ pub const SUBNET_PREFIX: u8 = 20;
 
 pub(super) fn is_default_pool(pool: &Subnet) -> bool {
     *pool == Subnet::DEFAULT_POOL
+}
+
+const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+
+pub(super) fn is_default_directory(directory: &str) -> bool {
+    directory == LETS_ENCRYPT
 }
 
 fn is_on(setting: &bool) -> bool {
@@ -67,6 +79,8 @@ impl Default for Settings {
             overlay_encryption: true,
             rebalance: true,
             subnet_pool: Subnet::DEFAULT_POOL,
+            acme_directory: LETS_ENCRYPT.to_owned(),
+            trusted_proxies: Vec::new(),
         }
     }
 }

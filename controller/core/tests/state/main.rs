@@ -30,6 +30,7 @@ mod nodes;
 mod readiness;
 mod rollouts;
 mod routes;
+mod site_certificates;
 mod stable_addresses;
 mod subnets;
 

@@ -67,6 +67,7 @@ impl ServiceViews {
             }
         }
         view.assessment.data_warnings = super::data_warnings::data_warnings(&draft.state, service);
+        super::certificates::assess(&draft.state, service, draft.clock.now, &mut view.assessment);
         Some(view)
     }
 }

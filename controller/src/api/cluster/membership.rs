@@ -6,8 +6,9 @@ use std::{
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
+use ipnet::IpNet;
 use roster_controller_core::{
-    protocol::{LATE_RENEWAL, SUBNET_POOL},
+    protocol::{LATE_RENEWAL, PROXY, SUBNET_POOL},
     state::{
         ClusterState,
         command::Command,
@@ -37,6 +38,9 @@ const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A controller counts as reachable if a message from it arrived within this time: several heartbeats.
 const REACHABLE_WITHIN: Duration = Duration::from_secs(1);
+
+const MAX_URL: usize = 1024;
+const MAX_TRUSTED_PROXIES: usize = 256;
 
 impl ClusterApi {
     /// The cluster status as this controller sees it. Only the leader knows the other controllers' progress.
@@ -203,6 +207,13 @@ impl ClusterApi {
         if subnet_pool != before.subnet_pool {
             all_know(&self.cluster.read(), SUBNET_POOL, "does not know the setting subnet-pool")?;
         }
+        let acme_directory = asked.acme_directory.as_deref().map(parse_directory).transpose()?;
+        let acme_directory = acme_directory.unwrap_or_else(|| before.acme_directory.clone());
+        let trusted_proxies = asked.trusted_proxies.as_deref().map(parse_proxies).transpose()?;
+        let trusted_proxies = trusted_proxies.unwrap_or_else(|| before.trusted_proxies.clone());
+        if acme_directory != before.acme_directory || trusted_proxies != before.trusted_proxies {
+            all_know(&self.cluster.read(), PROXY, "does not know the settings acme-directory and trusted-proxies")?;
+        }
         let settings = Settings {
             replace_controller_after: asked.replace_controller_after,
             brake_for: asked.brake_for,
@@ -212,6 +223,8 @@ impl ClusterApi {
             overlay_encryption,
             rebalance,
             subnet_pool,
+            acme_directory,
+            trusted_proxies,
         };
         self.cluster.change_for(requester, Command::Configure { settings }).await?;
         Ok(Response::new(settings_view(&self.cluster.read().settings)))
@@ -324,6 +337,31 @@ fn parse_pool(text: &str) -> Result<Subnet, Status> {
     Err(Status::invalid_argument(format!("subnet-pool: {problem}")))
 }
 
+fn parse_directory(text: &str) -> Result<String, Status> {
+    let problem = match reqwest::Url::parse(text) {
+        // Viewers can read the settings.
+        Ok(url) if !url.username().is_empty() || url.password().is_some() => "the URL must not contain credentials",
+        Ok(url) if url.scheme() == "https" && text.len() <= MAX_URL => return Ok(url.into()),
+        _ => "write an https URL, such as https://ca.example/acme/directory",
+    };
+    Err(Status::invalid_argument(format!("acme-directory: {problem}")))
+}
+
+fn parse_proxies(text: &str) -> Result<Vec<String>, Status> {
+    let mut subnets = Vec::new();
+    for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
+        let Ok(subnet) = item.parse::<IpNet>().or_else(|_| item.parse::<std::net::IpAddr>().map(IpNet::from)) else {
+            let problem = format!("{item:?} is not an address or a subnet: write a list such as 10.0.0.5,192.0.2.0/24");
+            return Err(Status::invalid_argument(format!("trusted-proxies: {problem}")));
+        };
+        subnets.push(subnet.trunc().to_string());
+    }
+    if subnets.len() > MAX_TRUSTED_PROXIES {
+        return Err(Status::invalid_argument(format!("trusted-proxies: up to {MAX_TRUSTED_PROXIES} are allowed")));
+    }
+    Ok(subnets)
+}
+
 fn settings_view(settings: &Settings) -> wire::ClusterSettings {
     wire::ClusterSettings {
         replace_controller_after: settings.replace_controller_after,
@@ -334,5 +372,7 @@ fn settings_view(settings: &Settings) -> wire::ClusterSettings {
         overlay_encryption: Some(settings.overlay_encryption),
         rebalance: Some(settings.rebalance),
         subnet_pool: Some(settings.subnet_pool.to_string()),
+        acme_directory: Some(settings.acme_directory.clone()),
+        trusted_proxies: Some(settings.trusted_proxies.join(",")),
     }
 }

@@ -15,7 +15,19 @@ pub(super) fn routing(state: &ClusterState) -> HttpRouting {
             (service.id.clone(), http_service(state, service, routes.remove(&service.id).unwrap_or_default()))
         })
         .collect_map();
-    HttpRouting { services, ..HttpRouting::default() }
+    let mut routing = HttpRouting { services, ..HttpRouting::default() };
+    if routing.services.is_empty() {
+        return routing;
+    }
+    routing.trusted_proxies.clone_from(&state.settings.trusted_proxies);
+    for (host, secret) in state.https_hosts() {
+        if let Some(sealed) = state.served_certificate(host, secret.as_ref()) {
+            routing.certificates.insert(host.to_owned(), sealed.revision.clone());
+        }
+        let order = state.site_certificates.hosts.get(host).and_then(|record| record.order.as_ref());
+        routing.challenges.extend(order.and_then(|order| order.challenge.clone()));
+    }
+    routing
 }
 
 fn http_service(state: &ClusterState, service: &Service, routes: Vec<Route>) -> HttpService {

@@ -57,6 +57,10 @@ impl Route {
         let certificate = self.certificate.as_ref().map(|secret| format!(" with the certificate {secret}"));
         format!("{self}{port}{}", certificate.unwrap_or_default())
     }
+
+    pub fn certificate_file(&self) -> Option<FileId> {
+        Some(FileId { kind: FileKind::Secret, name: self.certificate.clone()? })
+    }
 }
 
 impl fmt::Display for Route {
@@ -68,9 +72,12 @@ impl fmt::Display for Route {
 impl ServiceSpec {
     /// The secrets and configs that it mounts, and the certificates of its routes. May repeat one.
     pub fn used_files(&self) -> impl Iterator<Item = FileId> {
-        let certificates = self.routes.iter().filter_map(|route| route.certificate.clone());
-        let certificates = certificates.map(|name| FileId { kind: FileKind::Secret, name });
-        self.task.files.iter().map(|mount| mount.file.clone()).chain(certificates)
+        self.task.files.iter().map(|mount| mount.file.clone()).chain(self.certificate_files())
+    }
+
+    /// The secrets that supply the certificates of its routes.
+    pub fn certificate_files(&self) -> impl Iterator<Item = FileId> {
+        self.routes.iter().filter_map(Route::certificate_file)
     }
 
     /// Whether a route names no container port.

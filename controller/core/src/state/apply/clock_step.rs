@@ -1,4 +1,4 @@
-//! Keeps the ages and deadlines of nodes, controllers, faults, snapshots and the brake across
+//! Keeps the ages and deadlines of nodes, controllers, faults, snapshots, certificate orders and the brake across
 //! a step of the leader's wall clock.
 //!
 //! Not here: leases and delays, which use monotonic time, and the times that hosts report for their tasks.
@@ -13,7 +13,7 @@ use roster_model::{
 };
 
 use super::Edit;
-use crate::state::{VolumeCopy, controllers::ControllerInfo};
+use crate::state::{SiteCertificate, VolumeCopy, controllers::ControllerInfo};
 
 /// A time may be this far in the future without being wrong: clocks differ a little, and a fault begins after a delay.
 const TOLERANCE: Duration = Duration::from_secs(30);
@@ -55,6 +55,14 @@ impl Edit<'_> {
             if copy.reason.is_snapshot() && copy.since.since(now) > TOLERANCE {
                 self.put_copy(VolumeCopy { since: correct(copy.since), ..VolumeCopy::clone(copy) });
             }
+        }
+        // A step forward may be a VM's pause, during which certificates do age.
+        let correct_future = |time: Timestamp| if time.since(now) > TOLERANCE { correct(time) } else { time };
+        for (host, record) in &before.site_certificates.hosts {
+            let mut next = SiteCertificate::clone(record);
+            next.issued.iter_mut().for_each(|issued| issued.received = correct_future(issued.received));
+            next.failure.iter_mut().for_each(|failure| failure.at = correct_future(failure.at));
+            self.put_site_certificate(host, next);
         }
         if let Some(brake) = self.state.brake.as_mut().filter(|it| correct(it.since) != it.since) {
             brake.original_since = Some(brake.id());

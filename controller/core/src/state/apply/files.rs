@@ -49,6 +49,7 @@ impl Edit<'_> {
         service: &ServiceId,
         spec: &'s ServiceSpec,
     ) -> Result<Cow<'s, ServiceSpec>, Refusal> {
+        self.refuse_missing_certificates(service, spec)?;
         if spec.task.files.is_empty() {
             return Ok(Cow::Borrowed(spec));
         }
@@ -58,6 +59,13 @@ impl Edit<'_> {
             mount.revision.clone_from(&self.state.files.get(&mount.file).ok_or_else(missing)?.revision);
         }
         Ok(Cow::Owned(spec))
+    }
+
+    pub(super) fn refuse_missing_certificates(&self, service: &ServiceId, spec: &ServiceSpec) -> Result<(), Refusal> {
+        match spec.certificate_files().find(|secret| !self.state.files.contains_key(secret)) {
+            Some(file) => Err(Refusal::UnknownFile { service: service.clone(), file }),
+            None => Ok(()),
+        }
     }
 
     /// Creates a secret or config that belongs to no stack.

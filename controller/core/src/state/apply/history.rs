@@ -18,10 +18,10 @@ use crate::state::{History, MAX_REVISIONS, MAX_REVISIONS_BYTES, Record, Revision
 impl Edit<'_> {
     /// Adds a revision, unless it equals the last one. `never_up` describes that one.
     pub(super) fn remember(&mut self, stack: &StackSpec, record: &Record, never_up: &BTreeSet<ServiceName>) {
-        let own = stack
-            .files
-            .iter()
-            .filter(|(id, source)| id.kind == FileKind::Config && !matches!(source, FileSource::External));
+        let certificates = stack.services.values().flat_map(|spec| spec.certificate_files()).collect_set();
+        let own = stack.files.iter().filter(|(id, source)| {
+            (id.kind == FileKind::Config || certificates.contains(id)) && !matches!(source, FileSource::External)
+        });
         let content = |id| Some((Clone::clone(id), Arc::clone(self.state.files.get(id)?.sealed()?)));
         let configs = own.filter_map(|(id, _)| content(id)).collect_map();
         let before = self.state.history.get(&stack.name);

@@ -130,6 +130,7 @@ impl Edit<'_> {
     /// Restores the earlier spec. Tasks that still run it are kept.
     fn go_back(&mut self, service: &Service, earlier: &Earlier, rollout: Rollout) -> Result<(), Refusal> {
         let id = &service.id;
+        self.refuse_missing_certificates(id, &earlier.spec)?;
         let task = self.with_contents_left(id, &earlier.spec.task)?;
         let mut next = Service::clone(service);
         next.spec_version = earlier.version;

@@ -1,0 +1,72 @@
+//! Records the leader's progress with the certificates of routes.
+
+use std::sync::Arc;
+
+use roster_model::{
+    event::Action,
+    id::ServiceId,
+    spec::{Route, Sealed},
+};
+
+use super::Edit;
+use crate::state::{CertificateStep, FailureKind, IssuedCertificate, OrderFailure, SiteCertificate};
+
+impl Edit<'_> {
+    /// Only the first call has an effect.
+    pub(super) fn use_acme_key(&mut self, key: &Sealed) {
+        if self.state.site_certificates.account_key.is_none() {
+            self.changed = true;
+            self.state.site_certificates.account_key = Some(key.clone());
+        }
+    }
+
+    pub(super) fn advance_certificate(&mut self, host: &str, step: &CertificateStep) {
+        let before = self.state.site_certificates.hosts.get(host).cloned();
+        let mut next: SiteCertificate = before.as_deref().cloned().unwrap_or_default();
+        match step {
+            CertificateStep::Ordered(order) => next.order = Some(order.clone()),
+            CertificateStep::Issued { directory, pem, validity } => {
+                let verb = if next.issued.is_some() { "renewed" } else { "issued" };
+                self.emit_for_host(Action::Update, host, format!("the certificate for {host} is {verb}"));
+                let (directory, pem, validity) = (directory.clone(), pem.clone(), *validity);
+                next.issued = Some(IssuedCertificate { directory, pem, validity, received: self.at });
+                (next.order, next.failure) = (None, None);
+            }
+            CertificateStep::Failed { directory, kind, error } => {
+                let last = next.failure_with(directory);
+                let counts = *kind != FailureKind::Unreachable;
+                // An unreachable CA is tried every minute, which would crowd out other events.
+                if counts || last.is_none_or(|last| last.kind != *kind) {
+                    self.emit_for_host(Action::Warn, host, format!("cannot get a certificate for {host}: {error}"));
+                }
+                let count = last.map_or(0, |last| last.count).saturating_add(counts.into());
+                let (directory, error) = (directory.clone(), error.clone());
+                next.failure = Some(OrderFailure { directory, at: self.at, kind: *kind, error, count });
+                if counts {
+                    next.order = None;
+                }
+            }
+            CertificateStep::Checked(supplied) => next.supplied = Some(supplied.clone()),
+            CertificateStep::Forget => {
+                self.changed |= self.state.site_certificates.hosts.remove(host).is_some();
+                return;
+            }
+        }
+        self.put_site_certificate(host, next);
+    }
+
+    pub(super) fn put_site_certificate(&mut self, host: &str, record: SiteCertificate) {
+        if self.state.site_certificates.hosts.get(host).is_none_or(|before| **before != record) {
+            self.changed = true;
+            self.state.site_certificates.hosts.insert(host.to_owned(), Arc::new(record));
+        }
+    }
+
+    fn emit_for_host(&mut self, action: Action, host: &str, message: String) {
+        let has_host = |route: &Route| route.https && route.host == host;
+        let services = self.state.services.values().filter(|service| service.spec.routes.iter().any(has_host));
+        for service in services.map(|service| service.id.clone()).collect::<Vec<ServiceId>>() {
+            self.emit_service(action, &service, || message.clone());
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! The certificates of the host names in `https` routes: which one each name uses, and when to order the next.
+//!
+//! Not here: the certificates of the cluster's members, which are in [`super::Security`].
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use imbl::OrdMap;
+use roster_model::{
+    id::FileName,
+    spec::{FileId, FileKind, Sealed},
+    time::Timestamp,
+};
+use serde::{Deserialize, Serialize};
+
+use super::ClusterState;
+
+const MINUTE: Duration = Duration::from_secs(60);
+/// Let's Encrypt issues five certificates per week for one name.
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(2 * 24 * 3600);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SiteCertificates {
+    /// The private key of the cluster's ACME account, in PKCS #8.
+    pub account_key: Option<Sealed>,
+    pub hosts: OrdMap<String, Arc<SiteCertificate>>,
+}
+
+/// What is known about one host name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SiteCertificate {
+    pub issued: Option<IssuedCertificate>,
+    pub order: Option<AcmeOrder>,
+    /// Cleared when a certificate is issued.
+    pub failure: Option<OrderFailure>,
+    pub supplied: Option<SuppliedCertificate>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Validity {
+    pub not_before: Timestamp,
+    pub not_after: Timestamp,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IssuedCertificate {
+    pub directory: String,
+    /// The chain and the key, in PEM.
+    pub pem: Sealed,
+    pub validity: Validity,
+    /// By the leader's clock, whereas `validity` is by the CA's.
+    pub received: Timestamp,
+}
+
+/// An order in progress, with all that the next leader needs to complete it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AcmeOrder {
+    pub directory: String,
+    pub url: String,
+    /// The future certificate's private key, in PEM.
+    pub key: Sealed,
+    /// The token of the HTTP-01 challenge, and the response to it.
+    pub challenge: Option<(String, String)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrderFailure {
+    pub directory: String,
+    pub at: Timestamp,
+    pub kind: FailureKind,
+    pub error: String,
+    /// The consecutive failures with this directory, except those of [`FailureKind::Unreachable`].
+    pub count: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FailureKind {
+    /// The CA did not respond, so the attempt does not count against its rate limits.
+    Unreachable,
+    /// The CA did not get the challenge's response from the host name.
+    Validation,
+    Other,
+}
+
+/// The result of checking one revision of a route's secret. The state machine cannot decrypt that itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SuppliedCertificate {
+    pub revision: String,
+    /// The error says why the secret is unusable for the host name.
+    pub validity: Result<Validity, String>,
+}
+
+/// A change to the record of one host name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CertificateStep {
+    Ordered(AcmeOrder),
+    Issued { directory: String, pem: Sealed, validity: Validity },
+    Failed { directory: String, kind: FailureKind, error: String },
+    Checked(SuppliedCertificate),
+    Forget,
+}
+
+impl Validity {
+    pub fn lifetime(&self) -> Duration {
+        self.not_after.since(self.not_before)
+    }
+}
+
+impl IssuedCertificate {
+    /// After two thirds of the lifetime. The lower bound keeps a leader whose clock is ahead from ordering in a loop.
+    pub fn renewal_time(&self) -> Timestamp {
+        let third = self.validity.lifetime() / 3;
+        self.validity.not_before.plus(2 * third).max(self.received.plus(third.min(MIN_RENEWAL_INTERVAL)))
+    }
+}
+
+impl OrderFailure {
+    /// Let's Encrypt allows five failures per hour and name, so any four consecutive delays exceed an hour. It also
+    /// pauses a name after about a thousand, so the attempts become rarer after a day.
+    pub fn next_attempt(&self) -> Timestamp {
+        let minutes = match (self.kind, self.count) {
+            (FailureKind::Unreachable, _) | (_, ..=1) => 1,
+            (_, 2) => 10,
+            (_, 3) => 20,
+            (_, 4..=50) => 30,
+            _ => 60,
+        };
+        self.at.plus(minutes * MINUTE)
+    }
+}
+
+impl SiteCertificate {
+    pub fn failure_with(&self, directory: &str) -> Option<&OrderFailure> {
+        self.failure.as_ref().filter(|failure| failure.directory == directory)
+    }
+
+    /// When to place or continue an order with this directory.
+    pub fn order_time(&self, directory: &str) -> Timestamp {
+        let issued = self.issued.as_ref().filter(|issued| issued.directory == directory);
+        let renewal = issued.map(IssuedCertificate::renewal_time);
+        renewal.max(self.failure_with(directory).map(OrderFailure::next_attempt)).unwrap_or(Timestamp(0))
+    }
+
+    /// Until when the record is kept without a route, so that adding the route again neither orders another
+    /// certificate nor resets the backoff.
+    pub fn kept_until(&self) -> Timestamp {
+        let expiry = self.issued.as_ref().map(|issued| issued.validity.not_after);
+        expiry.max(self.failure.as_ref().map(|failure| failure.at.plus(60 * MINUTE))).unwrap_or(Timestamp(0))
+    }
+}
+
+/// The name under which the account key, and the keys and certificates of orders, are sealed.
+pub fn acme_file() -> FileId {
+    FileId { kind: FileKind::Secret, name: FileName::new("roster.acme").expect("the name is valid") }
+}
+
+impl ClusterState {
+    /// The host names of all `https` routes, each with the secret that supplies its certificate, if one does.
+    pub fn https_hosts(&self) -> BTreeMap<&str, Option<FileId>> {
+        let mut hosts: BTreeMap<&str, Option<FileId>> = BTreeMap::new();
+        // A service that is being removed keeps a name only until another one has it.
+        for removing in [true, false] {
+            let services = self.services.values().filter(|service| service.removing == removing);
+            let mut found: BTreeMap<&str, Option<FileId>> = BTreeMap::new();
+            for route in services.flat_map(|service| &service.spec.routes).filter(|route| route.https) {
+                let secret = found.entry(&route.host).or_default();
+                *secret = secret.take().or_else(|| route.certificate_file());
+            }
+            hosts.append(&mut found);
+        }
+        hosts
+    }
+
+    /// The chain and key that the nodes serve for an entry of [`Self::https_hosts`].
+    pub fn served_certificate(&self, host: &str, secret: Option<&FileId>) -> Option<&Sealed> {
+        match secret {
+            Some(secret) => self.files.get(secret)?.sealed().map(Arc::as_ref),
+            None => Some(&self.site_certificates.hosts.get(host)?.issued.as_ref()?.pem),
+        }
+    }
+
+    /// `None`: the leader has yet to check the secret's current content.
+    pub fn supplied_certificate(&self, host: &str, secret: &FileId) -> Option<&SuppliedCertificate> {
+        let revision = &self.files.get(secret)?.revision;
+        self.site_certificates.hosts.get(host)?.supplied.as_ref().filter(|checked| checked.revision == *revision)
+    }
+
+    /// The validity of [`Self::served_certificate`].
+    pub fn served_validity(&self, host: &str, secret: Option<&FileId>) -> Option<Validity> {
+        match secret {
+            Some(secret) => self.supplied_certificate(host, secret)?.validity.as_ref().ok().copied(),
+            None => Some(self.site_certificates.hosts.get(host)?.issued.as_ref()?.validity),
+        }
+    }
+}
