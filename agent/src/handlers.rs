@@ -45,6 +45,7 @@ use roster_agent_containers::{
 use roster_agent_image::{
     Archive, ErrorKind, Found, Image, ImageError, ImageStore, PeerReachability, PeerSource, Wanted, is_same_reference,
 };
+use roster_agent_network::{Network, NetworkError};
 use roster_archive::TreeError;
 use roster_model::{
     assignment::Assignment,
@@ -55,7 +56,7 @@ use roster_proto::wire::{
     self, container_answer::Answer, container_request, dispatch_client::DispatchClient, fault_order, live_work::Work,
     volume_request,
 };
-use roster_proxy::Statistics;
+use roster_proxy::{Certificates, Statistics};
 use roster_runtime::error::StartError;
 use roster_util::{error::Chain, task::blocking};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -74,6 +75,7 @@ use crate::{
 pub struct HostHandlers {
     pub node: NodeId,
     pub runtime: Arc<LinuxRuntime>,
+    pub network: Arc<Network>,
     pub images: Arc<ImageStore>,
     pub builder: Arc<Builder>,
     pub faults: Faults,
@@ -167,6 +169,14 @@ impl Handlers for HostHandlers {
 
     async fn proxy_statistics(&self) -> Result<Option<Statistics>, Failure> {
         proxy::statistics(&self.runtime).await
+    }
+
+    async fn certificates(&self) -> Certificates {
+        self.network.certificates().await
+    }
+
+    async fn set_certificates(&self, certificates: Certificates) -> Result<(), NetworkError> {
+        self.network.set_certificates(certificates).await
     }
 
     async fn live(&self, task: &TaskId, work: Work, input: LiveInput, output: LiveOutput) -> Result<(), Failure> {

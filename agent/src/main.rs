@@ -215,6 +215,7 @@ async fn serve(flags: &Flags) -> Result<(), Failure> {
     let services = HostHandlers {
         node: config.node.clone(),
         runtime: host.runtime.clone(),
+        network: host.network.clone(),
         images: host.images,
         builder: host.builder,
         faults: Faults::new(host.network.clone(), host.runtime.clone()),

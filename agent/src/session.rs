@@ -12,6 +12,7 @@
 
 mod address;
 mod answer;
+mod certificates;
 mod discovery;
 mod disk_pressure;
 mod disk_users;
@@ -251,6 +252,8 @@ impl<S: Handlers> Sessions<S> {
         self.services.connected(Some(opened.client.clone()));
         let contents =
             files::keep(self.node.clone(), opened.client.clone(), self.wanted.subscribe(), Arc::clone(&self.files));
+        let route_certificates =
+            certificates::keep(self.node.clone(), opened.client.clone(), self.remote.subscribe(), &*self.services);
         let (measure, asked) = watch::channel(None);
         let figures = usage::keep(Arc::clone(&self.services), asked, opened.outbox.clone());
         let mut conversation = ActiveSession::new(self, opened, reported, measure);
@@ -266,6 +269,7 @@ impl<S: Handlers> Sessions<S> {
             // Look up the address again immediately: the route to the controllers may have appeared during discovery.
             () = self.address_replaced(Vec::new()) => Err(SessionError::NewAddress),
             never = contents => match never {},
+            never = route_certificates => match never {},
             never = figures => match never {},
         };
         self.since.send_replace(None);

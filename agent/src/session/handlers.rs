@@ -9,11 +9,12 @@ use roster_agent_containers::{
     linux::live::{LiveInput, LiveOutput},
 };
 use roster_agent_image::Archive;
+use roster_agent_network::NetworkError;
 use roster_model::{assignment::Assignment, id::TaskId, report::ImageInfo};
 use roster_proto::wire::{
     self, container_request, dispatch_client::DispatchClient, failure, fault_order, live_work::Work, volume_request,
 };
-use roster_proxy::Statistics;
+use roster_proxy::{Certificates, Statistics};
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::transport::Channel;
 
@@ -61,6 +62,11 @@ pub trait Handlers: Send + Sync + 'static {
 
     /// What the node's HTTP proxy has counted. `None`: no proxy runs.
     fn proxy_statistics(&self) -> impl Future<Output = Result<Option<Statistics>, Failure>> + Send;
+
+    /// The certificates that the node's HTTP proxy serves, including those that an earlier agent has set.
+    fn certificates(&self) -> impl Future<Output = Certificates> + Send;
+
+    fn set_certificates(&self, certificates: Certificates) -> impl Future<Output = Result<(), NetworkError>> + Send;
 
     /// Runs a user's operation in the task's container until it finishes or the user detaches, which the last output
     /// message reports. Dropping the future earlier also stops the operation in the container.

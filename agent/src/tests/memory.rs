@@ -420,6 +420,14 @@ impl Handlers for MemoryServices {
         Ok(None)
     }
 
+    async fn certificates(&self) -> roster_proxy::Certificates {
+        roster_proxy::Certificates::default()
+    }
+
+    async fn set_certificates(&self, _: roster_proxy::Certificates) -> Result<(), roster_agent_network::NetworkError> {
+        Ok(())
+    }
+
     /// Echoes the input.
     async fn live(&self, task: &TaskId, _: Work, mut input: LiveInput, output: LiveOutput) -> Result<(), Failure> {
         if task.as_str().starts_with("absent") {
