@@ -80,6 +80,7 @@ install_debian_tools() {
     unpack_docker
     unpack docker-registry
     unpack prometheus
+    unpack pebble
     unpack ansible ./usr/lib/python3/dist-packages/ansible_collections/community/docker
 }
 

@@ -5,6 +5,7 @@ mod autoscale;
 mod backup_example;
 mod bad_night;
 mod celery;
+mod certificates;
 mod check;
 mod clustered_examples;
 mod convergence;
