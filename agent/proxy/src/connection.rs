@@ -7,6 +7,7 @@ use std::{
     sync::Arc,
 };
 
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use http::Version;
 use hyper::service::service_fn;
 use hyper_util::{
@@ -37,6 +38,11 @@ pub(crate) struct Accepted {
     pub(crate) role: Role,
     pub(crate) worker: usize,
     pub(crate) slot: Slot,
+}
+
+enum Ending {
+    Graceful,
+    Immediate,
 }
 
 /// An error of the connection only ends it: the client has caused it, or sees it.
@@ -88,24 +94,23 @@ fn serve_http(
             }
         });
         let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
-        let mut disconnected = pin!(async {
-            match allows_half_close {
-                true => session.client.disconnected().await,
-                false => std::future::pending().await,
-            }
-        });
-        tokio::select! {
-            biased;
-            _ = connection.as_mut() => return,
-            () = &mut disconnected => return,
-            () = time_to_close(&session) => {}
+        // The set polls a member only when that was woken, and not for each of the connection's requests.
+        let mut endings = FuturesUnordered::new();
+        endings.push(time_to_close(&session).map(|()| Ending::Graceful).boxed());
+        if allows_half_close {
+            endings.push(session.client.disconnected().map(|()| Ending::Immediate).boxed());
         }
-        connection.as_mut().graceful_shutdown();
-        tokio::select! {
-            biased;
-            _ = connection => {}
-            () = disconnected => {}
-            () = timed_out_after_shutdown(&session.client) => {}
+        loop {
+            let ending = tokio::select! {
+                biased;
+                _ = connection.as_mut() => return,
+                Some(ending) = endings.next() => ending,
+            };
+            match ending {
+                Ending::Graceful => connection.as_mut().graceful_shutdown(),
+                Ending::Immediate => return,
+            }
+            endings.push(timed_out_after_shutdown(&session.client).map(|()| Ending::Immediate).boxed());
         }
     })
 }
@@ -125,6 +130,8 @@ fn builder(entry: &Entry, allows_half_close: bool) -> auto::Builder<TokioExecuto
         .max_buf_size(MAX_HEADER_BYTES);
     builder
         .http2()
+        // gRPC clients would see it as metadata that the server has not sent.
+        .auto_date_header(false)
         .max_concurrent_streams(max_streams)
         // A client may cancel all its streams at once, as when their deadline passes.
         .max_pending_accept_reset_streams(max_streams as usize)

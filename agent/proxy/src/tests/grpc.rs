@@ -139,6 +139,6 @@ async fn a_replicas_goaway_fails_no_call() {
         drop((request, respond));
         connection.graceful_shutdown();
         soon(keep_open(connection)).await.unwrap().unwrap();
-        assert_eq!(pending.answer().await.header("grpc-status"), "7");
+        assert_eq!(pending.answer().await.headers, status(7));
     }
 }
