@@ -19,7 +19,7 @@ use tokio::{
         tcp::{OwnedReadHalf, OwnedWriteHalf},
     },
     runtime::Handle,
-    sync::{Notify, OwnedSemaphorePermit},
+    sync::{Notify, OwnedSemaphorePermit, SemaphorePermit},
     time::{Instant, timeout},
 };
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -30,6 +30,7 @@ use crate::limits::{CLIENT_IDLE_TIMEOUT, HALF_CLOSE_WINDOW, HEADER_TIMEOUT, LING
 #[derive(Debug)]
 pub(crate) struct Slot {
     pub(crate) _permit: OwnedSemaphorePermit,
+    pub(crate) _file: SemaphorePermit<'static>,
     pub(crate) _token: TaskTrackerToken,
 }
 

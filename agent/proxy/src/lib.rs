@@ -12,7 +12,7 @@
 //! | `forward`, `headers`, `request_body`, `response_body` | one request and its response |
 //! | `dispatch`, `pool` | choosing a replica, waiting for one, and trying another |
 //! | `upstream` | the connections to a replica |
-//! | `limits` | the limits and timeouts that users can notice |
+//! | `limits`, `open_files` | the limits and timeouts that users can notice |
 //!
 //! Each worker thread has a single-threaded runtime and its own connections to the replicas, so that a request under
 //! load wakes no other thread.
@@ -28,6 +28,7 @@ mod dispatch;
 mod forward;
 mod headers;
 mod limits;
+mod open_files;
 mod pool;
 mod request_body;
 mod response_body;

@@ -29,6 +29,7 @@ pub(crate) use self::accept::Acceptor;
 use crate::{
     control::{self, FileId, Listener, Request, Response, SOCKET_EXTENSION},
     limits::{DRAIN_TIMEOUT, MAX_WORKERS},
+    open_files,
     state::State,
 };
 
@@ -54,7 +55,7 @@ pub fn serve(directory: &Path) -> Result<(), ServeError> {
     let worker_count = thread::available_parallelism()?.get().min(MAX_WORKERS);
     let null = File::options().write(true).open("/dev/null")?;
     let socket = bind(directory).map_err(|source| ServeError::Socket { directory: directory.to_owned(), source })?;
-    sandbox::raise_open_file_limit()?;
+    open_files::raise_limit()?;
     sandbox::enter(directory).map_err(ServeError::Privileges)?;
     memory::use_arena_per_thread();
     let workers = (0..worker_count).map(|_| start_worker()).collect::<io::Result<Vec<_>>>()?;

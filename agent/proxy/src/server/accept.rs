@@ -23,6 +23,7 @@ use crate::{
     connection::{self, Accepted},
     control::{Listener, ListenerInfo, Role},
     limits::MAX_CONNECTIONS,
+    open_files,
     state::State,
 };
 
@@ -72,10 +73,11 @@ async fn accept(
 ) {
     let mut worker = 0;
     while let Ok(permit) = capacity.clone().acquire_owned().await {
+        let file = open_files::CLIENTS.reserve().await;
         match listener.async_io(Interest::READABLE, |socket| socket.accept4(SOCK_NONBLOCK | SOCK_CLOEXEC)).await {
             Ok((socket, peer)) => {
                 let Some(peer) = peer.as_socket() else { continue };
-                let slot = Slot { _permit: permit, _token: state.connections.token() };
+                let slot = Slot { _permit: permit, _file: file, _token: state.connections.token() };
                 let accepted = Accepted { socket, address: peer.ip().to_canonical(), role, worker, slot };
                 workers[worker].spawn(connection::serve(state.clone(), accepted));
                 worker = (worker + 1) % workers.len();

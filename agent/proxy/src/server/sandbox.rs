@@ -3,26 +3,12 @@
 use std::{fs, io, os::unix::fs::PermissionsExt, path::Path};
 
 use nix::{
-    sys::{
-        prctl,
-        resource::{Resource, getrlimit, setrlimit},
-    },
+    sys::prctl,
     unistd::{Gid, Uid, chdir, chroot, geteuid, setgroups, setresgid, setresuid},
 };
 
-use crate::limits::MAX_OPEN_FILES;
-
 /// The user `nobody`, and its group.
 const NOBODY: u32 = 65_534;
-
-pub(super) fn raise_open_file_limit() -> io::Result<()> {
-    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    // Raising the hard limit needs a capability that the agent may lack.
-    if setrlimit(Resource::RLIMIT_NOFILE, MAX_OPEN_FILES, MAX_OPEN_FILES).is_err() {
-        setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?;
-    }
-    Ok(())
-}
 
 /// A process that root has started becomes `nobody`, with an empty root directory. Any other keeps its user.
 pub(super) fn enter(directory: &Path) -> io::Result<()> {

@@ -58,8 +58,12 @@ impl Host {
     }
 
     fn install_proxy(&self) {
+        self.install(&Self::proxy_script());
+    }
+
+    fn proxy_script() -> String {
         let (program, test) = (std::env::current_exe().unwrap(), "tests::supervisor::subprocess_proxy");
-        self.install(&format!("exec {program:?} --ignored --exact --nocapture {test} \"$1\""));
+        format!("exec {program:?} --ignored --exact --nocapture {test} \"$1\"")
     }
 
     /// Each installation is another file. A shell writes it, because a child of another test could inherit it from this
@@ -285,6 +289,26 @@ async fn a_process_that_hangs_is_replaced() {
     assert!(host.repair(&mut supervisor).await);
     assert!(!is_running(pid));
     assert_eq!(client.replicas(1).await, "1");
+}
+
+#[tokio::test]
+async fn connections_beyond_the_limit_of_open_files_wait_and_the_proxy_stays_responsive() {
+    let (host, mock) = (Host::new(), Mock::start(1).await);
+    // Without this capability, root cannot raise the limit again.
+    let confine = if geteuid().is_root() { "exec setpriv --bounding-set=-sys_resource " } else { "exec " };
+    host.install(&format!("ulimit -n 100; {}", Host::proxy_script().replacen("exec ", confine, 1)));
+    let mut supervisor = host.start(&table(&[mock.backend])).await;
+    let mut clients = Vec::new();
+    for _ in 0..100 {
+        clients.push(send_text(host.address(Role::Http), "GET /wait HTTP/1.0\r\nHost: shop.example\r\n\r\n").await);
+    }
+    until("requests have arrived", || mock.requests() >= 10).await;
+    assert!(!host.repair(&mut supervisor).await);
+    assert!(supervisor.statistics().await.unwrap().unwrap().connections < 50);
+    mock.release(100);
+    for mut client in clients {
+        assert!(read_rest(&mut client).await.starts_with("HTTP/1.0 200"));
+    }
 }
 
 #[tokio::test]

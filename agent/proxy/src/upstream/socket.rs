@@ -12,11 +12,12 @@ use socket2::SockRef;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
+    sync::SemaphorePermit,
     time::{Sleep, sleep},
 };
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-use crate::{limits::TCP_KEEPALIVE, statistics::UPSTREAM_TTL};
+use crate::{limits::TCP_KEEPALIVE, open_files, statistics::UPSTREAM_TTL};
 
 /// How long the replica gets to close first. The side that closes first blocks its port for a minute, so a server
 /// without keep-alive would otherwise exhaust this host's ports at 500 requests per second.
@@ -28,17 +29,19 @@ pub(super) struct UpstreamSocket {
     aborted: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     has_input_ended: bool,
     close_delay: Option<Pin<Box<Sleep>>>,
+    _file: SemaphorePermit<'static>,
 }
 
 impl UpstreamSocket {
     /// After `aborted` is cancelled, the socket fails instead of waiting.
     pub(super) async fn connect(address: SocketAddr, aborted: CancellationToken) -> io::Result<Self> {
+        let file = open_files::REPLICAS.reserve().await;
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         stream.set_ttl(UPSTREAM_TTL)?;
         SockRef::from(&stream).set_tcp_keepalive(&TCP_KEEPALIVE)?;
         let aborted = Some(Box::pin(aborted.cancelled_owned()));
-        Ok(Self { stream, aborted, has_input_ended: false, close_delay: None })
+        Ok(Self { stream, aborted, has_input_ended: false, close_delay: None, _file: file })
     }
 
     fn wait<T>(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
