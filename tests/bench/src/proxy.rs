@@ -214,8 +214,8 @@ fn configuration(name: &str, port: u16, [first, second]: [SocketAddr; 2]) -> (St
         "caddy" => (
             "run --adapter caddyfile --config caddy".into(),
             format!(
-                "{{\n admin off\n}}\nhttp://{HOST}:{port} {{\n reverse_proxy {first} {second} {{\n  lb_policy least_conn\n  \
-                 transport http {{\n   keepalive_idle_conns_per_host 200\n  }}\n }}\n}}\n"
+                "{{\n admin off\n}}\nhttp://{HOST}:{port} {{\n reverse_proxy {first} {second} {{\n  \
+                 lb_policy least_conn\n  transport http {{\n   keepalive_idle_conns_per_host 200\n  }}\n }}\n}}\n"
             ),
         ),
         "traefik" => (
@@ -232,7 +232,8 @@ fn configuration(name: &str, port: u16, [first, second]: [SocketAddr; 2]) -> (St
             format!(
                 "defaults\n mode http\n timeout connect 10s\n timeout client 60s\n timeout server 60s\n\
                  frontend http\n bind :{port}\n option forwardfor\n http-request set-header X-Forwarded-Proto http\n \
-                 http-request set-header X-Forwarded-Host %[req.hdr(host)]\n use_backend web if {{ hdr(host) -i {HOST} }}\n\
+                 http-request set-header X-Forwarded-Host %[req.hdr(host)]\n \
+                 use_backend web if {{ hdr(host) -i {HOST} }}\n\
                  backend web\n balance leastconn\n http-reuse always\n server a {first}\n server b {second}\n"
             ),
         ),

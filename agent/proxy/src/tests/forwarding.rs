@@ -11,8 +11,8 @@ const GET: &str = "GET / HTTP/1.1\r\nHost: shop.example\r\n\r\n";
 #[tokio::test]
 async fn headers_keep_their_case_and_lose_only_those_of_the_connection() {
     let (proxy, listener) = Proxy::with_listener().await;
-    let text = "GET /a%2Fb/../c?d HTTP/1.1\r\nhOST: API:8000\r\nSOAPAction: x\r\nConnection: keep-alive, X-Hop, Host\r\n\
-                X-Hop: 1\r\nKeep-Alive: 5\r\nTE: gzip, trailers\r\n\r\n";
+    let text = "GET /a%2Fb/../c?d HTTP/1.1\r\nhOST: API:8000\r\nSOAPAction: x\r\n\
+                Connection: keep-alive, X-Hop, Host\r\nX-Hop: 1\r\nKeep-Alive: 5\r\nTE: gzip, trailers\r\n\r\n";
     let mut client = send_text(proxy.redirect, text).await;
     let (mut replica, head) = accept(&listener).await;
     let mut lines: Vec<_> = head.trim_end().lines().collect();
