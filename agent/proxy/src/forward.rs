@@ -72,7 +72,7 @@ pub(crate) async fn handle(
     busy: Busy,
 ) -> Result<Response<ResponseBody>, h2::Error> {
     let (version, is_grpc) = (request.version(), headers::is_grpc(request.headers()));
-    let mut request = request.map(|incoming| RequestBody::new(incoming, &busy, is_grpc));
+    let mut request = request.map(|incoming| RequestBody::new(incoming, &busy, version, is_grpc));
     let progress = request.body().progress();
     let mut response = match prepare(&session, &mut request, is_grpc) {
         Ok((target, upgrade)) => {

@@ -1,6 +1,7 @@
 //! A request's body on its way to a replica.
 
 use std::{
+    future::poll_fn,
     pin::Pin,
     sync::{
         Arc,
@@ -10,14 +11,20 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Request, StatusCode};
+use http::{Request, StatusCode, Version};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::{sync::Notify, time::timeout};
 
-use crate::{client::Busy, limits::CONTINUE_TIMEOUT};
+use crate::{
+    client::Busy,
+    limits::{CONTINUE_TIMEOUT, LINGER_TIMEOUT},
+};
 
 pub(crate) struct RequestBody {
-    incoming: Incoming,
+    /// `None` only while it is dropped.
+    incoming: Option<Incoming>,
+    /// What the replica does not take is still read for a while.
+    lingers: bool,
     /// `None` if the body is empty.
     upload: Option<(Progress, Busy)>,
     /// A gRPC stream may be silent for any time.
@@ -37,9 +44,11 @@ impl Progress {
 }
 
 impl RequestBody {
-    pub(crate) fn new(incoming: Incoming, busy: &Busy, may_pause: bool) -> Self {
+    pub(crate) fn new(incoming: Incoming, busy: &Busy, version: Version, is_grpc: bool) -> Self {
         let upload = (!incoming.is_end_stream()).then(|| (Progress::default(), busy.clone()));
-        Self { incoming, upload, may_pause, permission: None }
+        // HTTP/1 lingers on the whole connection, and gRPC clients expect the reset.
+        let lingers = version == Version::HTTP_2 && !is_grpc;
+        Self { incoming: Some(incoming), lingers, upload, may_pause: is_grpc, permission: None }
     }
 
     pub(crate) fn progress(&self) -> Option<Progress> {
@@ -69,14 +78,15 @@ impl Body for RequestBody {
             ready!(permission.as_mut().poll(cx));
             self.permission = None;
         }
-        let frame = Pin::new(&mut self.incoming).poll_frame(cx);
+        let Some(incoming) = &mut self.incoming else { return Poll::Ready(None) };
+        let frame = Pin::new(incoming).poll_frame(cx);
         if !self.may_pause
             && let Some((_, busy)) = &mut self.upload
         {
             busy.set_stalled(frame.is_pending());
         }
         let frame = ready!(frame).transpose()?;
-        if (frame.as_ref().is_none_or(Frame::is_trailers) || self.incoming.is_end_stream())
+        if (frame.as_ref().is_none_or(Frame::is_trailers) || self.is_end_stream())
             && let Some((progress, _)) = self.upload.take()
         {
             progress.0.store(true, Relaxed);
@@ -85,10 +95,24 @@ impl Body for RequestBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.incoming.is_end_stream()
+        self.incoming.as_ref().is_none_or(Incoming::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.incoming.size_hint()
+        self.incoming.as_ref().map(Incoming::size_hint).unwrap_or_default()
+    }
+}
+
+impl Drop for RequestBody {
+    /// Dropping an unfinished HTTP/2 body resets its stream, and then some clients, such as curl 7, discard the response.
+    fn drop(&mut self) {
+        if self.lingers
+            && self.upload.is_some()
+            && let Some(mut incoming) = self.incoming.take()
+        {
+            tokio::spawn(timeout(LINGER_TIMEOUT, async move {
+                while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut incoming).poll_frame(cx)).await {}
+            }));
+        }
     }
 }

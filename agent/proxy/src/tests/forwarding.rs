@@ -143,6 +143,24 @@ async fn an_early_response_reaches_a_client_that_sends_its_whole_body_first() {
 }
 
 #[tokio::test]
+async fn an_http2_client_may_finish_its_upload_after_an_early_response() {
+    let (proxy, _mock) = Proxy::with_mock().await;
+    let (mut client, connection) = h2::client::handshake(TcpStream::connect(proxy.http).await.unwrap()).await.unwrap();
+    tokio::spawn(connection);
+    let request = http::Request::post("http://unknown.example/").body(()).unwrap();
+    let (response, mut upload) = client.send_request(request, false).unwrap();
+    assert_eq!(soon(response).await.unwrap().status(), StatusCode::NOT_FOUND);
+    // More than the stream's window, so the proxy must have read some of it.
+    for _ in 0..64 {
+        upload.reserve_capacity(16 << 10);
+        while upload.capacity() < 16 << 10 {
+            soon(std::future::poll_fn(|cx| upload.poll_capacity(cx))).await.expect("no reset").unwrap();
+        }
+        upload.send_data(vec![0; 16 << 10].into(), false).unwrap();
+    }
+}
+
+#[tokio::test]
 async fn servers_without_keep_alive_do_not_close_the_clients_connection() {
     let (proxy, listener) = Proxy::with_listener().await;
     let mut client = Client::http1(proxy.redirect).await;
