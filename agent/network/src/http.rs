@@ -17,6 +17,7 @@ use roster_proxy::{Backend, Destination, PathRoute, Pool, REDIRECT_PORT, Table};
 
 use crate::{
     directory::{Directory, HostPort},
+    ipv6,
     rules::Publication,
 };
 
@@ -40,9 +41,12 @@ impl Redirects {
     /// Makes the proxy the only backend of its published ports.
     pub(crate) fn forward(&self, ports: &mut [Publication]) {
         for port in ports.iter_mut().filter(|port| port.protocol == Protocol::Tcp) {
-            if let Some(target) = self.ports.get(&(port.host_ip, port.port)) {
-                port.backends = vec![*target];
-                port.backends6.clear();
+            if let Some(&(router, number)) = self.ports.get(&(port.host_ip, port.port)) {
+                port.backends = vec![(router, number)];
+                // The router has IPv6 only with such backends. Otherwise the relay takes IPv6 clients.
+                if !port.backends6.is_empty() {
+                    port.backends6 = vec![(ipv6::UPLINK.of(router), number)];
+                }
                 port.is_held = false;
             }
         }
@@ -74,7 +78,9 @@ pub(crate) fn plan(
         let name =
             format!("{} {}{number}", pool.service, host_ip.map(roster_model::spec::before_port).unwrap_or_default());
         table.pools.insert(name.clone(), responsive(pool, unresponsive));
-        table.destinations.push(Destination { address: router.into(), port: Some(router_port), pool: name });
+        for address in [router.into(), ipv6::UPLINK.of(router).into()] {
+            table.destinations.push(Destination { address, port: Some(router_port), pool: name.clone() });
+        }
         redirects.ports.insert(port, (router, router_port));
     }
     if !http.balanced.is_empty() {
@@ -159,7 +165,7 @@ mod tests {
         let directory = publishing(&[(None, 1), (None, REDIRECT_PORT), (on(1), 8080), (on(2), 8080)]);
         let (table, redirects) = plan(&directory, &BTreeSet::new(), Some(ROUTER));
         assert_eq!(Vec::from_iter(redirects.ports.values().map(|(_, port)| *port)), [1, 2, 8080, 3]);
-        assert_eq!((table.destinations.len(), table.pools.len()), (4, 4));
+        assert_eq!((table.destinations.len(), table.pools.len()), (8, 4));
     }
 
     #[test]

@@ -189,6 +189,25 @@ fn the_requests_of_one_connection_reach_all_replicas_but_only_with_the_keys() {
 
 #[test]
 #[ignore = "needs root"]
+fn ipv6_clients_are_balanced_and_keep_their_address() {
+    let cluster = TestCluster::up(1, 1);
+    cluster.apply(&format!("{}networks: {{default: {{enable_ipv6: true}}}}", shop(2, 1, KEYS)));
+    let (h1, outside) = (cluster.done(cluster.host("h1").here()), cluster.done(cluster.lab.operator()));
+    for (netns, address) in [(&h1, "fd77::1/64"), (&outside, "fd77::fe/64")] {
+        let device = r"$(ip -o -4 address show scope global | grep -F ' 10.77.' | cut -d ' ' -f 2)";
+        let script = format!("ip address add {address} dev {device} nodad");
+        assert!(netns.command("sh").args(["-c", &script]).status().unwrap().success());
+    }
+    for address in ["[fd77::1]:8080", "[fd77::1]:80"] {
+        let mut connection = until_balanced(&(outside.clone(), address.parse().unwrap()), 2);
+        assert_eq!(connection.post("0").unwrap()[2], "fd77::fe", "{address}");
+    }
+    drop((h1, outside));
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn no_keep_alive_request_fails_in_planned_events() {
     let cluster = TestCluster::up(3, 1);
     cluster.apply(&shop(3, 1, KEYS));

@@ -11,7 +11,7 @@ use roster_model::{
 };
 use roster_proxy::{Listening, ProxyError, Table};
 use roster_util::error::Chain;
-use tracing::warn;
+use tracing::info;
 
 use super::{OpenRouter, Router, Routing};
 use crate::{
@@ -90,9 +90,9 @@ impl Router {
         let mut supervisor = self.proxy.lock().await;
         let repaired = match routing.proxy.has_failed {
             true => supervisor.apply(&routing.proxy.table, netns).await,
-            false => supervisor.repair(netns).await.map(|(listening, has_restarted)| {
-                if has_restarted {
-                    warn!("restarted the HTTP proxy, which had exited or did not respond");
+            false => supervisor.repair(netns).await.map(|(listening, has_started)| {
+                if has_started {
+                    info!("a new process of the HTTP proxy has taken over");
                 }
                 listening
             }),

@@ -172,7 +172,7 @@ impl Rules {
         let proxy = |address: IpAddr| {
             let mut virtual_addresses = redirects.virtual_addresses.clone();
             virtual_addresses.retain(|other, _| other.is_ipv4() == address.is_ipv4());
-            let has_ports = address.is_ipv4() && !redirects.ports.is_empty();
+            let has_ports = !redirects.ports.is_empty();
             (has_ports || !virtual_addresses.is_empty()).then_some(Proxy { address, virtual_addresses, has_ports })
         };
         self.v4.proxy = proxy(router.into());
