@@ -169,9 +169,10 @@ fn the_proxy_needs_every_controller_and_node() {
     let node: NodeId = "old".parse().unwrap();
     let register = Command::RegisterNode { node: node.clone(), description: Default::default() };
     apply(&mut state, register.clone());
+    assert!(refusal(&state).ends_with("`rctl node rm old`"), "a node is Down until it has settled");
+    let generation = state.nodes[&node].generation;
+    apply(&mut state, Command::SettleNode { node, generation });
     assert!(refusal(&state).ends_with("upgrade old first"));
-    apply(&mut state, Command::SetNodesDown { nodes: [node].into() });
-    assert!(refusal(&state).ends_with("`rctl node rm old`"));
     apply(&mut deployed, register);
     known_to_all(&deployed, stack).expect("it has the key already");
 }
