@@ -108,7 +108,10 @@ fn names_mean_the_services_of_the_project() {
     assert_eq!(with_input("exec -T db cat").stdout, compose("blog"));
 
     blog.ok("kill db");
-    assert!(blog.ok("events --filter container=db --filter event=warn").contains("db.1 got the signal SIGKILL (by "));
+    let warnings = blog.ok("events --filter container=db --filter event=warn");
+    // The exit code stands between the two if the agent has reported it before the signal was recorded.
+    let names_sender = |line: &str| line.contains("db.1 got the signal SIGKILL") && line.contains(" (by ");
+    assert!(warnings.lines().any(names_sender), "{warnings}");
     cluster.down();
 }
 
