@@ -35,7 +35,7 @@ const POOL: &str = "web";
 const SERVICE: &str = "shop/web";
 const HOST: &str = "shop.example";
 /// Only a failing test waits this long. It is below the proxy's timeouts for requests, so that those pass no test.
-const PATIENCE: Duration = Duration::from_secs(50);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(50);
 
 struct Proxy {
     state: Arc<State>,
@@ -117,7 +117,7 @@ async fn listen(replica: u8) -> (TcpListener, Backend) {
 }
 
 async fn soon<T>(future: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, future).await.expect("it happens in time")
+    timeout(WAIT_TIMEOUT, future).await.expect("it happens in time")
 }
 
 async fn until(what: &str, mut condition: impl FnMut() -> bool) {
@@ -126,7 +126,7 @@ async fn until(what: &str, mut condition: impl FnMut() -> bool) {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, poll).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
+    timeout(WAIT_TIMEOUT, poll).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
 /// Moves the clock of the test and of its proxy forward.
