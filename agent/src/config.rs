@@ -423,7 +423,7 @@ fn optional_duration(text: &str) -> Result<OptionalDuration, String> {
     if text == "none" {
         return Ok(OptionalDuration(None));
     }
-    match units::duration_argument(text)? {
+    match units::duration(text)? {
         duration if duration < Duration::from_secs(1) => Err("write at least 1s, or none".to_owned()),
         duration => Ok(OptionalDuration(Some(duration))),
     }

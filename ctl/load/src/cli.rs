@@ -130,7 +130,7 @@ fn rate(text: &str) -> Result<Rate, String> {
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
-    units::duration_argument(text)
+    units::duration(text)
         .ok()
         .filter(|duration| !duration.is_zero())
         .ok_or_else(|| "write a duration such as 500ms, 10s or 5m".to_owned())
@@ -153,7 +153,7 @@ fn user_stage(text: &str) -> Result<Stage, String> {
 }
 
 fn think(text: &str) -> Result<Duration, String> {
-    let time = units::duration_argument(text).ok().filter(|time| *time <= MAX_START_AHEAD);
+    let time = units::duration(text).ok().filter(|time| *time <= MAX_START_AHEAD);
     time.ok_or_else(|| "write a duration of at most a day, such as 500ms or 2s".to_owned())
 }
 

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use roster_model::time::Timestamp;
-pub(super) use roster_model::units::duration_argument as duration;
+pub(super) use roster_model::units::duration;
 
 /// A point in time as the user wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

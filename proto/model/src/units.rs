@@ -1,8 +1,8 @@
 //! Durations, sizes and CPU counts: the one parser for each, and their display forms.
 //!
-//! The notations are Compose's: `1m30s` and `1.5h`, and sizes in which every unit is a power of 1024, `kb` as well as `k`.
-//! Parsing uses integers, so only fractions of a nanosecond, a byte or a nano-CPU are rounded. Each error says what to
-//! write instead.
+//! The main notations are Compose's: `1m30s` and `1.5h`, and sizes in which every unit is a power of 1024, `kb` as well
+//! as `k`. Parsing uses integers, so only fractions of a nanosecond, a byte or a nano-CPU are rounded. Each error says
+//! what to write instead.
 
 use std::{fmt, time::Duration};
 
@@ -63,47 +63,53 @@ const MAX_CPUS: u64 = 4096;
 
 const NANO: u128 = 1_000_000_000;
 
-const DURATION_UNITS: [(&str, u128); 9] = [
-    ("ns", 1),
-    ("us", 1_000),
-    ("µs", 1_000),
-    ("ms", 1_000_000),
-    ("s", NANO),
-    ("m", 60 * NANO),
-    ("h", 3600 * NANO),
-    ("d", 24 * 3600 * NANO),
-    ("w", 7 * 24 * 3600 * NANO),
+/// The spellings of each unit in lower case, and its length in nanoseconds.
+const DURATION_UNITS: [(&[&str], u128); 8] = [
+    (&["ns", "nsec", "nsecs", "nanosecond", "nanoseconds"], 1),
+    (&["us", "µs", "usec", "usecs", "microsecond", "microseconds"], 1_000),
+    (&["ms", "msec", "msecs", "millisecond", "milliseconds"], 1_000_000),
+    (&["s", "sec", "secs", "second", "seconds"], NANO),
+    (&["m", "min", "mins", "minute", "minutes"], 60 * NANO),
+    (&["h", "hr", "hrs", "hour", "hours"], 3600 * NANO),
+    (&["d", "day", "days"], 24 * 3600 * NANO),
+    (&["w", "wk", "wks", "week", "weeks"], 7 * 24 * 3600 * NANO),
 ];
 
+/// Parses `1m30s`, `1H`, `30min`, `1 hour` and ISO 8601 (`PT5M`).
 pub fn duration(text: &str) -> Result<Duration, String> {
     const FORM: &str = "write a duration like 1m30s, 500ms or 2h (units: us, ms, s, m, h, d, w)";
-    let mut rest = text.trim();
-    if rest == "0" {
+    let text = text.trim();
+    if text == "0" {
         return Ok(Duration::ZERO);
     }
-    if decimal(rest, NANO).is_some_and(|(_, after)| after.is_empty()) {
-        return Err(format!("a duration needs a unit: {rest}s for seconds, {rest}m for minutes"));
+    match decimal(text, NANO) {
+        Some((_, "")) => return Err(format!("a duration needs a unit: {text}s for seconds, {text}m for minutes")),
+        // Grafana and other tools write `1M` for a month.
+        Some((_, unit)) if unit.trim_start() == "M" => {
+            return Err("`M` could mean minutes or months: write minutes like 5m, and months in days like 30d".into());
+        }
+        _ => {}
     }
-    let mut total = 0u128;
-    while !rest.is_empty() {
-        let number = rest.split(|c: char| !c.is_ascii_digit() && c != '.').next().unwrap_or_default();
-        let after = &rest[number.len()..];
-        let unit = after.split(|c: char| c.is_ascii_digit() || c == '.').next().unwrap_or_default();
-        let scale = DURATION_UNITS.iter().find(|(name, _)| *name == unit).ok_or(FORM)?.1;
-        let (value, _) = decimal(number, scale).ok_or(FORM)?;
-        total = total.saturating_add(value);
-        rest = &after[unit.len()..];
-    }
-    if text.trim().is_empty() {
-        return Err(FORM.to_owned());
-    }
-    u64::try_from(total).map(Duration::from_nanos).map_err(|_| "write a shorter duration".to_owned())
+    let other_notation = || u128::try_from(text.parse::<jiff::SignedDuration>().ok()?.as_nanos()).ok();
+    let nanos = sum_of_units(text).or_else(other_notation).ok_or(FORM)?;
+    u64::try_from(nanos).map(Duration::from_nanos).map_err(|_| "write a shorter duration".to_owned())
 }
 
-/// A duration on a command line, where ISO 8601 (`PT5M`) and words (`1h 30m`, `5 minutes`) are accepted too.
-pub fn duration_argument(text: &str) -> Result<Duration, String> {
-    let spelled_out = || Duration::try_from(text.parse::<jiff::SignedDuration>().ok()?).ok();
-    duration(text).ok().or_else(spelled_out).ok_or_else(|| "write a duration such as 90s, 5m, 1h30m or 2d".to_owned())
+/// The nanoseconds in one or more pairs of a number and a unit.
+fn sum_of_units(mut rest: &str) -> Option<u128> {
+    let is_of_number = |c: char| c.is_ascii_digit() || c == '.';
+    let mut total = 0u128;
+    loop {
+        let (number, after) = rest.split_at(rest.find(|c| !is_of_number(c))?);
+        let (unit, next) = after.split_at(after.find(is_of_number).unwrap_or(after.len()));
+        let unit = unit.trim().to_ascii_lowercase();
+        let (_, scale) = DURATION_UNITS.iter().find(|(spellings, _)| spellings.contains(&unit.as_str()))?;
+        total = total.saturating_add(decimal(number, *scale)?.0);
+        if next.is_empty() {
+            return Some(total);
+        }
+        rest = next;
+    }
 }
 
 pub fn bytes(text: &str) -> Result<u64, String> {
@@ -177,7 +183,7 @@ mod tests {
         for (text, nanos) in cases {
             assert_eq!(duration(text), Ok(Duration::from_nanos(nanos)), "{text}");
         }
-        for text in ["", "5", "s", "5x", "-1s", "1s2", "1..5s", "1 s", "9999999h", "99999999999999999999999s"] {
+        for text in ["", "5", "s", "5x", "-1s", "1s2", "1..5s", "1 2s", "1M", "1 month", "soon", "9999999h", "99999999999999999999999s"] {
             assert!(duration(text).is_err(), "{text}");
         }
     }
@@ -206,11 +212,22 @@ mod tests {
     }
 
     #[test]
-    fn arguments_also_take_iso_8601_and_words() {
-        for (text, seconds) in [("1d", 86_400), ("0", 0), ("PT5M", 300), ("1h 30m", 5400), ("5 minutes", 300)] {
-            assert_eq!(duration_argument(text), Ok(Duration::from_secs(seconds)), "{text}");
+    fn durations_may_have_capitals_words_and_spaces() {
+        let cases = [
+            ("1H", 3600),
+            ("1H30M", 5400),
+            ("30min", 1800),
+            ("1 hour", 3600),
+            ("1.5 Hours", 5400),
+            ("2 days 1 hr", 176_400),
+            ("1 week", 604_800),
+            ("1h 30m", 5400),
+            ("1h, 30m", 5400),
+            ("PT5M", 300),
+        ];
+        for (text, seconds) in cases {
+            assert_eq!(duration(text), Ok(Duration::from_secs(seconds)), "{text}");
         }
-        assert!(["", "5", "-5s", "soon"].iter().all(|text| duration_argument(text).is_err()));
     }
 
     proptest! {

@@ -4,7 +4,7 @@ services:
     stop_grace_period: 10
     healthcheck:
       test: curl localhost
-      interval: 5 seconds
+      interval: 5 moments
       timeout: 1.5
       start_period: -3s
       start_interval: 10us
