@@ -13,6 +13,7 @@ use roster_client::{
     Client, ConnectOptions, Variables,
     context::{Config, LOCAL},
 };
+use roster_model::target_name::TargetName;
 use roster_model::task::Task;
 use roster_proto::wire;
 use tonic::Status;
@@ -129,6 +130,7 @@ pub fn revisions(current: &OsStr) -> Vec<CompletionCandidate> {
     let Some(stack) = std::env::args().skip_while(before).skip(1).find(|word| !word.starts_with('-')) else {
         return Vec::new();
     };
+    let stack = TargetName::stack(&stack).to_owned();
     let numbers = query_cluster(async |transport| {
         let answer =
             roster_client::control_over(transport).revisions(wire::RevisionsRequest { stack: stack.clone() }).await?;

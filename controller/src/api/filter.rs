@@ -11,6 +11,7 @@ use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
     collect::CollectBTree,
     id::{InvalidId, NodeId, ServiceId, ServiceName, Slot, StackName, TaskId},
+    target_name::TargetName,
     task::Task,
 };
 use roster_proto::wire;
@@ -84,12 +85,12 @@ impl Selection {
         let text = || Some(name.to_owned());
         let task = wire::Filter { task: text(), ..Default::default() };
         let service = wire::Filter { service: text(), ..Default::default() };
-        let stack = wire::Filter { stack: Some(name.trim_end_matches('/').to_owned()), ..Default::default() };
-        let readings = match (name.contains('.'), name.contains('/')) {
-            (true, _) => vec![task],
-            (false, true) if name.ends_with('/') => vec![stack],
-            (false, true) => vec![service],
-            (false, false) => vec![service, stack, task],
+        let stack = |name: &str| wire::Filter { stack: Some(name.to_owned()), ..Default::default() };
+        let readings = match TargetName::parse(name) {
+            TargetName::Stack(name) => vec![stack(name)],
+            TargetName::Service => vec![service],
+            TargetName::Replica => vec![task],
+            TargetName::Unqualified => vec![service, stack(name), task],
         };
         let mut refusal = None;
         for reading in &readings {

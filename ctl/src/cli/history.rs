@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use clap_complete::ArgValueCompleter;
 
-use super::{ComposeOptions, Confirm, ForceUpdate, Kind, Output, Reveal, Waiting};
+use super::{ComposeOptions, Confirm, ForceUpdate, Kind, Output, Reveal, Waiting, values};
 use crate::complete;
 
 pub(super) const HISTORY: &str = "\
@@ -68,7 +68,7 @@ pub struct Why {
 #[derive(Debug, Args)]
 pub struct History {
     /// A stack [default: all]
-    #[arg(add = ArgValueCompleter::new(complete::stacks))]
+    #[arg(value_parser = values::stack, add = ArgValueCompleter::new(complete::stacks))]
     pub stack: Option<String>,
     /// Show everything that this revision changed
     #[arg(requires = "stack", add = ArgValueCompleter::new(complete::revisions))]
@@ -82,7 +82,7 @@ pub struct History {
 #[derive(Debug, Args)]
 pub struct Rollback {
     /// The stack [default: the project]
-    #[arg(add = ArgValueCompleter::new(complete::stacks))]
+    #[arg(value_parser = values::stack, add = ArgValueCompleter::new(complete::stacks))]
     pub stack: Option<String>,
     /// The revision number in `rctl history`
     #[arg(value_parser = clap::value_parser!(u32).range(1..), add = ArgValueCompleter::new(complete::revisions))]

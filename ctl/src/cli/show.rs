@@ -4,7 +4,7 @@ use clap::{Args, ValueEnum};
 use clap_complete::ArgValueCompleter;
 use roster_proto::pattern::{self, PatternError};
 
-use super::values::{Moment, Tail, moment, tail};
+use super::values::{self, Moment, Tail, moment, tail};
 use crate::{
     complete,
     render::{Filter, Format, Template},
@@ -68,7 +68,7 @@ pub struct Ps {
 #[derive(Debug, Args)]
 pub struct Services {
     /// Only services of this stack
-    #[arg(add = ArgValueCompleter::new(complete::stacks))]
+    #[arg(value_parser = values::stack, add = ArgValueCompleter::new(complete::stacks))]
     pub stack: Option<String>,
     #[command(flatten)]
     pub listing: Listing,

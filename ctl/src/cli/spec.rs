@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use roster_compose::Options;
 
-use super::{Kept, Reveal};
+use super::{Kept, Reveal, values};
 
 #[derive(Debug, Args)]
 pub struct Files {
@@ -27,7 +27,7 @@ pub struct Files {
 #[derive(Debug, Args)]
 pub struct ComposeOptions {
     /// The stack's name, instead of the file's `name` or its directory's name
-    #[arg(short, long, value_name = "NAME", env = "COMPOSE_PROJECT_NAME")]
+    #[arg(short, long, value_name = "NAME", env = "COMPOSE_PROJECT_NAME", value_parser = values::stack)]
     pub project_name: Option<String>,
 
     /// Include the services of this profile; repeat it for several, or write '*' for all [env: COMPOSE_PROFILES]

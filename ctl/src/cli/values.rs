@@ -1,9 +1,9 @@
-//! Parsers for argument values: times, durations and counts.
+//! Parsers for argument values: times, durations, counts and stacks.
 
-use std::str::FromStr;
+use std::{convert::Infallible, str::FromStr};
 
-use roster_model::time::Timestamp;
 pub(super) use roster_model::units::duration;
+use roster_model::{target_name::TargetName, time::Timestamp};
 
 /// A point in time as the user wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,6 +110,11 @@ impl FromStr for Revisions {
             both.ok_or("write two revisions as 3..5, or one as 3; `rctl history STACK` lists them")?;
         Ok(Self { before, after })
     }
+}
+
+/// An argument that can only be a stack, with or without the slash that marks one in other commands.
+pub(super) fn stack(text: &str) -> Result<String, Infallible> {
+    Ok(TargetName::stack(text).to_owned())
 }
 
 pub(super) fn replicas(text: &str) -> Result<(String, u32), String> {

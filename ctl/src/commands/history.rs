@@ -6,6 +6,7 @@ use roster_client::{Client, all};
 use roster_model::{
     collect::CollectBTree,
     report::{Revision, ServiceView, StackPlan},
+    target_name::TargetName,
 };
 use roster_proto::wire;
 use roster_views::history::{DifferenceInfo, RevisionInfo};
@@ -48,7 +49,7 @@ pub(super) async fn list(args: History, client: &mut Client) -> Result<Outcome, 
 
 pub(super) async fn diff(args: Diff, client: &mut Client) -> Result<Outcome, Error> {
     let (stack, revisions) = match args.revisions {
-        Some(revisions) => (args.target, revisions),
+        Some(revisions) => (TargetName::stack(&args.target).to_owned(), revisions),
         None => (default_stack(client, &args.target).await?, args.target.parse().map_err(Error::Usage)?),
     };
     let Revisions { before, after } = revisions;

@@ -9,6 +9,7 @@ use roster_model::{
     node::Node,
     report::{NetworkInfo, ServiceView},
     spec::NetworkSpec,
+    target_name::TargetName,
     task::Task,
     to_compose,
 };
@@ -49,6 +50,12 @@ pub(super) async fn run(args: Inspect, client: &mut Client) -> Result<Outcome, E
             args.target
         )));
     }
+    if let TargetName::Stack(stack) = TargetName::parse(&args.target) {
+        return Err(match services_of(client, stack).await? {
+            Some(_) => is_a_stack(&args.target),
+            None => Error::NotFound(format!("there is no stack {stack:?}: `rctl services` lists them")),
+        });
+    }
     let mut found = Vec::new();
     if matches!(args.kind, None | Some(Kind::Service)) && !lookup::is_replica(&args.target) {
         found.extend(service(client, &args.target).await?);
@@ -62,10 +69,7 @@ pub(super) async fn run(args: Inspect, client: &mut Client) -> Result<Outcome, E
     let one = match (found.pop(), found.pop()) {
         (Some(one), None) => one,
         (None, _) if args.kind.is_none() && services_of(client, &args.target).await?.is_some() => {
-            return Err(Error::Usage(format!(
-                "{0} is a stack: `rctl services {0}` and `rctl ps {0}` show it, `inspect` takes one of its services",
-                args.target
-            )));
+            return Err(is_a_stack(&args.target));
         }
         (None, _) => {
             return Err(Error::NotFound(format!(
@@ -94,13 +98,19 @@ pub(super) async fn run(args: Inspect, client: &mut Client) -> Result<Outcome, E
     }
 }
 
+fn is_a_stack(name: &str) -> Error {
+    Error::Usage(format!(
+        "{name} is a stack: `rctl services {name}` and `rctl ps {name}` show it, `inspect` takes one of its services"
+    ))
+}
+
 /// Always prints the whole stack, because `apply --prune` removes the services that a file omits.
 pub(super) async fn compose_file(name: &str, options: &ConnectOptions) -> Result<Outcome, Error> {
     let client = &mut roster_client::control(options).await?;
-    let mut stack = name.to_owned();
-    // A stack's name has no slash.
-    let mut found = if name.contains('/') { None } else { services_of(client, &stack).await? };
+    let (kind, mut stack) = (TargetName::parse(name), TargetName::stack(name).to_owned());
+    let mut found = if kind == TargetName::Service { None } else { services_of(client, &stack).await? };
     if found.is_none()
+        && !matches!(kind, TargetName::Stack(_))
         && let Some(Found::Service(view)) = service(client, name).await?
     {
         stack = view.id.stack.to_string();

@@ -190,7 +190,7 @@ async fn add_default(command: &mut Command, options: &ConnectOptions) -> Result<
 /// The stack that a command names, or else the project's.
 pub(super) fn stack_or_current(named: Option<&str>) -> Result<String, Error> {
     if let Some(stack) = named {
-        return Ok(stack.strip_suffix('/').unwrap_or(stack).to_owned());
+        return Ok(stack.to_owned());
     }
     match current()? {
         Some(project) => Ok(project.name.to_string()),

@@ -6,6 +6,7 @@ use roster_client::{Client, ConnectOptions, Volumes, all, converge::Goal, lookup
 use roster_model::{
     id::{ServiceId, Version},
     report::{ServiceView, VolumeView},
+    target_name::TargetName,
     task::Task,
 };
 use roster_proto::wire;
@@ -30,7 +31,7 @@ pub(super) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, E
     // Resolve all names before anything is removed.
     let (mut to_remove, mut of_containers, mut removed_stacks) = (Vec::new(), Vec::new(), Vec::new());
     for target in &args.targets {
-        let stack = target.strip_suffix('/').unwrap_or(target);
+        let stack = TargetName::stack(target);
         match (resolve_target(target, &services), plain::among(&containers, target)?) {
             (Err(Error::NotFound(_)), Some(container)) => of_containers.push((target, container)),
             (Err(Error::NotFound(_)), None) if args.volumes && has_left_volumes(stack, options).await? => {
@@ -55,7 +56,8 @@ pub(super) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, E
     }
     let stacks: Vec<String> = to_remove.iter().filter_map(ToRemove::stack).map(str::to_owned).collect();
     if args.volumes && stacks.len() < to_remove.len() {
-        let text = "--volumes works only with whole stacks: use `rctl volume rm` for other volumes";
+        let text = "--volumes works only with whole stacks: `rctl rm -v STACK/` removes one with its volumes, and \
+                    `rctl volume rm` other volumes";
         return Err(Error::Usage(text.to_owned()));
     }
     if args.volumes && !stacks.is_empty() {
@@ -206,18 +208,25 @@ impl ToRemove {
 }
 
 fn resolve_target(target: &str, services: &[ServiceView]) -> Result<ToRemove, Error> {
-    if let Some(stack) = target.strip_suffix('/') {
-        return match services.iter().any(|view| view.id.stack.as_str() == stack) {
-            true => Ok(ToRemove::Stack(stack.to_owned())),
-            false => Err(Error::NotFound(format!("there is no stack {stack}: `rctl services` lists them"))),
-        };
+    match TargetName::parse(target) {
+        TargetName::Stack(stack) if services.iter().any(|view| view.id.stack.as_str() == stack) => {
+            Ok(ToRemove::Stack(stack.to_owned()))
+        }
+        TargetName::Stack(stack) => {
+            Err(Error::NotFound(format!("there is no stack {stack}: `rctl services` lists them")))
+        }
+        TargetName::Service if services.iter().any(|view| view.id.to_string() == target) => {
+            Ok(ToRemove::Service(target.to_owned()))
+        }
+        TargetName::Service => {
+            Err(Error::NotFound(format!("there is no service {target}: `rctl services` lists them")))
+        }
+        TargetName::Replica | TargetName::Unqualified => stack_or_service(target, services),
     }
-    if target.contains('/') {
-        return match services.iter().any(|view| view.id.to_string() == target) {
-            true => Ok(ToRemove::Service(target.to_owned())),
-            false => Err(Error::NotFound(format!("there is no service {target}: `rctl services` lists them"))),
-        };
-    }
+}
+
+/// Other commands prefer the service if a stack has the same name, but a removal must not guess.
+fn stack_or_service(target: &str, services: &[ServiceView]) -> Result<ToRemove, Error> {
     let named: Vec<_> = services.iter().filter(|view| view.id.name.as_str() == target).collect();
     let of_stack: Vec<_> = services.iter().filter(|view| view.id.stack.as_str() == target).collect();
     // One-off tasks do not count; they are removed with the stack.

@@ -110,10 +110,8 @@ async fn target_services(client: &mut Client, name: &str) -> Result<(Version, Ve
     if lookup::is_replica(name) {
         return Err(Error::Usage(format!("{name} is a single replica: specify its service, or its stack")));
     }
-    let readings = match name.contains('/') {
-        true => vec![lookup::by_service(name)],
-        false => vec![lookup::by_service(name), lookup::by_stack(Some(name.to_owned()))],
-    };
+    let mut readings = lookup::readings(name);
+    readings.retain(|reading| reading.task.is_none());
     let (_, answer) = lookup::first_that_exists(readings, |filter| {
         let client = client.clone();
         async move {

@@ -1,10 +1,10 @@
 //! Resolves a TARGET argument to a stack, a service, a task or a node.
 
+use roster_model::target_name::TargetName;
 use roster_proto::wire;
 
-/// A replica's name contains a dot (`web.2`), which service and stack names cannot.
 pub fn is_replica(target: &str) -> bool {
-    target.contains('.')
+    TargetName::parse(target) == TargetName::Replica
 }
 
 pub fn by_stack(stack: Option<String>) -> wire::Filter {
@@ -21,14 +21,11 @@ pub fn by_task(task: &str) -> wire::Filter {
 
 /// The possible interpretations of a name, most likely first. The controller reports which of them exist.
 pub fn readings(target: &str) -> Vec<wire::Filter> {
-    if is_replica(target) {
-        vec![by_task(target)]
-    } else if let Some(stack) = target.strip_suffix('/') {
-        vec![by_stack(Some(stack.to_owned()))]
-    } else if target.contains('/') {
-        vec![by_service(target)]
-    } else {
-        vec![by_service(target), by_stack(Some(target.to_owned())), by_task(target)]
+    match TargetName::parse(target) {
+        TargetName::Stack(stack) => vec![by_stack(Some(stack.to_owned()))],
+        TargetName::Service => vec![by_service(target)],
+        TargetName::Replica => vec![by_task(target)],
+        TargetName::Unqualified => vec![by_service(target), by_stack(Some(target.to_owned())), by_task(target)],
     }
 }
 
@@ -36,7 +33,11 @@ pub fn readings(target: &str) -> Vec<wire::Filter> {
 pub fn readings_and_nodes(target: &str) -> Vec<wire::Filter> {
     let node = wire::Filter { node: Some(target.to_owned()), ..Default::default() };
     let mut readings = readings(target);
-    readings.insert(if readings.len() > 1 { readings.len() - 1 } else { 1 }, node);
+    match TargetName::parse(target) {
+        TargetName::Stack(_) | TargetName::Service => {}
+        TargetName::Replica => readings.push(node),
+        TargetName::Unqualified => readings.insert(readings.len() - 1, node),
+    }
     readings
 }
 

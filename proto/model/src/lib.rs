@@ -3,7 +3,7 @@
 //! Everything here is plain data and pure functions: no clock, files, network or gRPC. `roster-proto` converts these
 //! types to and from the wire messages.
 //!
-//! * [`id`]: validated names and ids. Holding one proves that it is well-formed.
+//! * [`id`]: validated names and ids. Holding one proves that it is well-formed. [`target_name`] parses what users type.
 //! * [`spec`]: what the user asked for, and the rules that every spec must satisfy. [`to_compose`] maps it back to
 //!   Compose keys, and [`feature`] lists what daemons of earlier releases do not support.
 //! * [`image`]: image references and configurations.
@@ -41,6 +41,7 @@ pub mod signal;
 pub mod spec;
 pub mod subnet;
 pub mod subnet6;
+pub mod target_name;
 pub mod task;
 pub mod time;
 pub mod to_compose;

@@ -183,7 +183,21 @@ mod tests {
         for (text, nanos) in cases {
             assert_eq!(duration(text), Ok(Duration::from_nanos(nanos)), "{text}");
         }
-        for text in ["", "5", "s", "5x", "-1s", "1s2", "1..5s", "1 2s", "1M", "1 month", "soon", "9999999h", "99999999999999999999999s"] {
+        for text in [
+            "",
+            "5",
+            "s",
+            "5x",
+            "-1s",
+            "1s2",
+            "1..5s",
+            "1 2s",
+            "1M",
+            "1 month",
+            "soon",
+            "9999999h",
+            "99999999999999999999999s",
+        ] {
             assert!(duration(text).is_err(), "{text}");
         }
     }

@@ -3,6 +3,7 @@
 mod mistakes;
 mod ownership;
 mod snapshots;
+mod stack_names;
 mod stored_directories;
 
 use std::{fs, process::Command};
