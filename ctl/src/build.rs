@@ -219,7 +219,8 @@ async fn attempt(
             Some(Reply::NodeLost(node)) => *lost = Some(node),
             Some(Reply::Event(wire::BuildEvent { event: Some(event) })) => {
                 let lines = progress.tell(&event, Instant::now());
-                screen.say(&classic.as_mut().map_or(lines, |classic| classic.format(&event)));
+                let is_cached = matches!(&event, Event::Ended(end) if end.cached);
+                screen.say_step(&classic.as_mut().map_or(lines, |classic| classic.format(&event)), is_cached);
                 match event {
                     Event::WantsContext(wants) => supply.send(wants),
                     Event::Question(question) => supply.answer(question, logins, screen),

@@ -166,7 +166,8 @@ pub enum Command {
     /// Make the cluster match a Compose file
     #[command(after_help = "\
 Shows the plan, applies it (planning again if the stack changed in between), then waits until every replica is up. \
-Services of the stack that are missing from the file are listed, and removed only with --prune.
+Services of the stack that are missing from the file are listed, and removed only with --prune. A terminal shows \
+only what changes; `rctl plan` lists every service.
 
 If only other users have applied the stack, or you applied it from another project, rctl asks for confirmation on a \
 terminal, and otherwise prints a warning. Set COMPOSE_PROJECT_NAME to get a stack of your own.

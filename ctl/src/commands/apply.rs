@@ -88,9 +88,21 @@ pub(super) async fn apply(args: cli::Apply, options: &ConnectOptions) -> Result<
 }
 
 pub(super) fn plan_text(plan: &StackPlan, reveal: Reveal) -> String {
+    screen::wrapped(&render::plan::plan(&redacted(plan, reveal), now()))
+}
+
+/// What an apply prints of its plan: only the changes on a terminal, and everything for a script.
+fn applied_plan_text(plan: &StackPlan, reveal: Reveal) -> String {
+    match screen::width() {
+        Some(_) => screen::wrapped(&render::plan::changes(&redacted(plan, reveal), now())),
+        None => plan_text(plan, reveal),
+    }
+}
+
+fn redacted(plan: &StackPlan, reveal: Reveal) -> StackPlan {
     let mut plan = plan.clone();
     reveal.redact(&mut plan.services);
-    screen::wrapped(&render::plan::plan(&plan, now()))
+    plan
 }
 
 /// A rollback has no file, so only the controller's warnings apply.

@@ -83,6 +83,7 @@ async fn of_file(args: &Build, names: &[String], connect_options: &ConnectOption
         no_cache: args.no_cache,
         pull: args.pull,
         unnamed: false,
+        hides_cached: false,
     };
     build_services(&mut loaded.stack, &loaded.builds, &choices, args.quiet, connect_options).await?;
     for (service, recipe) in &loaded.builds {

@@ -25,6 +25,8 @@ pub(super) struct Choices {
     pub(super) pull: bool,
     /// Build only to learn the image id, without moving any tag.
     pub(super) unnamed: bool,
+    /// On a terminal, say nothing about a build whose steps are all cached.
+    pub(super) hides_cached: bool,
 }
 
 /// Gives a service the build of another whose image it names, because other users may move that tag at any time.
@@ -86,18 +88,19 @@ pub(super) async fn build_services(
         if choices.unnamed {
             recipe.names.clear();
         }
-        if !quiet {
-            anstream::eprintln!("Building {service}");
-        }
+        let mut screen = Screen::new(quiet);
+        screen.begin(&format!("Building {service}"), choices.hides_cached);
         let built = build::build(
             &mut client,
             &recipe,
             &choices.node,
             stack.name.as_str(),
             &GivenLogins::default(),
-            &mut Screen::new(quiet),
+            &mut screen,
         )
         .await;
+        // This erases the transient lines, before a warning is printed below them.
+        drop(screen);
         let built = built.map_err(|error| match error {
             Error::Refused(words) | Error::Unavailable(words) => Error::Refused(format!("service {service}: {words}")),
             error => error,

@@ -52,9 +52,36 @@ pub(super) fn beside(out: &mut String, plan: &StackPlan) {
 }
 
 pub fn plan(plan: &StackPlan, now: Timestamp) -> String {
+    with_services(plan, &plan.services, now)
+}
+
+/// Like [`plan`], without the services, replicas and volumes that stay as they are.
+pub fn changes(plan: &StackPlan, now: Timestamp) -> String {
+    with_services(plan, &Vec::from_iter(plan.services.iter().filter_map(changed_parts)), now)
+}
+
+/// `None` if nothing happens to the service. A replica that cannot run is always listed, with its cause.
+fn changed_parts(service: &ServicePlan) -> Option<ServicePlan> {
+    let mut parts = service.clone();
+    parts.slots.retain(|slot| slot.action != SlotAction::Keep || slot.cause.is_some());
+    // Existing data explains where an additional replica starts.
+    if parts.slots.iter().any(|slot| slot.action == SlotAction::Start) {
+        return Some(service.clone());
+    }
+    parts.volumes.retain(|pin| pin.is_new || pin.is_found);
+    parts.directories.clear();
+    if matches!(parts.action, ServiceAction::Unchanged | ServiceAction::NotInFile) {
+        (parts.docker_api, parts.scaling) = (None, None);
+    }
+    let is_empty = parts.slots.is_empty() && parts.hold.is_none();
+    (parts.action != ServiceAction::Unchanged || !is_empty).then_some(parts)
+}
+
+/// Lists only `services`. The last line counts the replicas of the whole plan.
+fn with_services(plan: &StackPlan, services: &[ServicePlan], now: Timestamp) -> String {
     let mut out = String::new();
     beside(&mut out, plan);
-    for service in &plan.services {
+    for service in services {
         let (sign, word, style) = mark(service.action);
         let _ = writeln!(out, "{style}{sign} {}{style:#}  {word}", service.service);
         fields(&mut out, service.action, &service.fields);

@@ -404,6 +404,15 @@ fn a_plan_tells_fields_and_slots() {
         ],
     };
     insta::assert_snapshot!("plan", plain(&plan::plan(&stack, NOW)));
+    let mut unchanged = ServicePlan { action: ServiceAction::Unchanged, hold: None, ..stack.services[0].clone() };
+    unchanged.slots = vec![slot(1, SlotAction::Keep, Some("vm1"))];
+    let mut same = StackPlan { snapshots: vec![], services: vec![unchanged], files: vec![], ..stack.clone() };
+    assert_eq!(plan::changes(&same, NOW), "Nothing to do: stack hello already matches the file.\n");
+    same.services.extend(stack.services.iter().cloned());
+    insta::assert_snapshot!("plan_changes", plain(&plan::changes(&same, NOW)));
+    same.services.truncate(1);
+    same.services[0].slots[0].cause = Some(Cause::Exited { code: 3 });
+    assert!(plain(&plan::changes(&same, NOW)).contains("keep web.1 on vm1 (exited with code 3)"));
     let nothing = StackPlan { snapshots: vec![], services: vec![], files: vec![], ..stack };
     insta::assert_snapshot!("plan_nothing", plain(&plan::plan(&nothing, NOW)));
 }

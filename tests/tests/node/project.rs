@@ -137,6 +137,15 @@ services:
     project.ok("apply web");
     assert_eq!(project.ok("services -q"), "p/db\np/web\n");
     project.ok("apply --build");
+    let applied_on_terminal = |line: &str| {
+        let mut apply = project.on_terminal(line);
+        assert_eq!(apply.rctl.code(), Some(0));
+        apply.until(" up.\r\n");
+        apply.remaining_lines()
+    };
+    let unchanged = applied_on_terminal("apply");
+    assert_eq!(unchanged.len(), 2, "{unchanged:#?}");
+    assert!(project.ok("apply").contains("= p/db"), "a script gets the whole plan");
 
     project.write("version", "2");
     assert!(project.ok("build web").lines().all(|line| line.starts_with("built p-web@")));
@@ -150,6 +159,9 @@ services:
     assert_eq!(project.rctl("rollback --dry-run --prune p 3").code, 0, "the revision has the whole stack");
     assert_eq!(project.ok("run --rm migrate"), "2", "a service that is not deployed is no image");
     assert_eq!(project.ok("run --rm --build migrate"), "2");
+    project.write("version", "3");
+    let changed = applied_on_terminal("apply").join("\n");
+    assert!(changed.starts_with("Building ") && changed.contains("~ p/web") && !changed.contains("p/db"), "{changed}");
     assert!(project.rctl("apply wbe").stderr.contains("no service \"wbe\", only db, web, worker"));
     cluster.down();
 }

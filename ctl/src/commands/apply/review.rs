@@ -12,7 +12,7 @@ use roster_model::{
 };
 use roster_proto::wire;
 
-use super::{plan_text, warn, warn_of_rollback};
+use super::{applied_plan_text, warn, warn_of_rollback};
 use crate::{
     cli::Reveal,
     commands::{ownership::ApplyGuard, write_out},
@@ -85,7 +85,7 @@ impl<'a> Review<'a> {
         if wanted.is_current_revision(plan) {
             return write_out(&format!("Nothing to do: stack {} already runs that revision.\n", plan.stack));
         }
-        let text = plan_text(plan, reveal);
+        let text = applied_plan_text(plan, reveal);
         match &self.printed {
             Some(printed) if *printed == text => return Ok(()),
             Some(_) => anstream::eprintln!("The cluster changed meanwhile; planning again."),

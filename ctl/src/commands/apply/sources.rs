@@ -109,7 +109,7 @@ impl Sources {
             project.confirm_changes()?;
         }
         project.choose_seeds(loaded, consent).await?;
-        let choices = Choices { unnamed: purpose == Purpose::Plan, ..Choices::default() };
+        let choices = Choices { unnamed: purpose == Purpose::Plan, hides_cached: true, ..Choices::default() };
         build_services(&mut loaded.stack, &loaded.builds, &choices, quiet, options).await?;
         let shown = if quiet {
             Vec::new()

@@ -61,6 +61,17 @@ impl Terminal {
         self.shown.lock().expect("no panic").clone()
     }
 
+    /// The lines that rctl has not erased again, by moving the cursor up and clearing the rest of the screen.
+    pub(crate) fn remaining_lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for part in self.shown().split("A\x1b[J") {
+            let (text, erased) = part.rsplit_once("\r\x1b[").unwrap_or((part, "0"));
+            lines.extend(text.lines().map(str::to_owned));
+            lines.truncate(lines.len() - erased.parse::<usize>().expect("a number of lines"));
+        }
+        lines
+    }
+
     #[track_caller]
     pub(crate) fn until(&self, words: &str) {
         wait::until(&format!("{words:?} on the terminal"), || {
