@@ -141,11 +141,11 @@ fn pins(out: &mut String, service: &ServicePlan) {
         let mut placed =
             service.slots.iter().filter(|it| it.action != SlotAction::Stop).filter_map(|it| it.node.as_ref());
         let who = if placed.all(|node| nodes.contains(node)) { who.as_str() } else { "its replica" };
-        let nodes = named(nodes);
+        let (nodes, subject) = (named(nodes), if who == "it" { "the replica" } else { who });
         let _ = match (is_new, is_found) {
-            (true, _) => writeln!(out, "    volume {volume} will be created on {nodes} and keeps {who} there"),
+            (true, _) => writeln!(out, "    volume {volume} will be created on {nodes}, so {subject} will stay there"),
             (_, true) => {
-                writeln!(out, "    volume {volume} was found on {nodes}, with its data, and keeps {who} there")
+                writeln!(out, "    volume {volume} was found on {nodes}, with its data, so {subject} will stay there")
             }
             _ => writeln!(out, "    volume {volume} keeps {who} on {nodes}"),
         };

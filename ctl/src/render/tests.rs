@@ -312,7 +312,7 @@ fn a_volume_of_one_replica_does_not_pin_the_others() {
         services,
     };
     let text = plan::plan(&stack, Timestamp(0));
-    assert!(text.contains("volume db-2 will be created on vm2 and keeps its replica there"), "{text}");
+    assert!(text.contains("volume db-2 will be created on vm2, so its replica will stay there"), "{text}");
 }
 
 #[test]
