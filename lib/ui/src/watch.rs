@@ -1,15 +1,17 @@
 //! Streams the services, tasks and nodes to the page, and then only what changes.
 
+use std::collections::BTreeMap;
+
 use axum::{
     extract::{State, WebSocketUpgrade},
     response::Response,
 };
-use roster_model::{node::Node, report::ServiceView, task::Task};
+use roster_model::{collect::CollectBTree, node::Node, report::ServiceView, task::Task};
 use roster_proto::wire::{self, inventory_change, inventory_client::InventoryClient};
 use roster_views::{
     node::{Load, NodeView},
     rollout::{self, RolloutState},
-    service::ServiceInfo,
+    service::{ServiceInfo, url_scheme},
     task::TaskView,
     time::moment,
 };
@@ -40,6 +42,8 @@ struct Service {
     applied: bool,
     job: bool,
     container: bool,
+    /// The URL scheme of each published TCP port that a browser can open.
+    schemes: BTreeMap<String, &'static str>,
 }
 
 #[derive(Serialize)]
@@ -102,6 +106,11 @@ fn convert(change: inventory_change::Change) -> Result<Option<Change>> {
                 rollout: rollout::state(&view),
                 applied: view.one_off.is_none() && view.container.is_none(),
                 job: view.spec.job || view.runs.is_some(),
+                schemes: view
+                    .ports
+                    .iter()
+                    .filter_map(|port| Some((port.published.to_string(), url_scheme(port)?)))
+                    .collect_map(),
             };
             Change::Services { key: view.id.to_string(), value: Some(service.into()) }
         }

@@ -19,7 +19,7 @@ services:
   web:
     image: roster-hello
     init: true
-    ports: ["8000:8080", "8001:8080/udp"]
+    ports: ["8000:8080", "8001:8080/udp", "5432:8080"]
     environment: {VERSION: "${version}"}
     healthcheck: {x-http: {port: 8080}, interval: 1s}
     x-canary: 1
@@ -56,7 +56,7 @@ async function applyAndViews() {
   await apply(stack(1), /start shop\/web\.4 on h\d/);
   await row("shop/web", "4/4");
   await row("shop/api", "3/3");
-  await visit("services", "8000->8080/tcp", "8001->8080/udp");
+  await visit("services", "8000->8080/tcp", "8001->8080/udp", "5432->8080/tcp");
   const portLinks = page.locator(".ports a");
   assert.deepEqual(await portLinks.allInnerTexts(), ["8000->8080/tcp"]);
   const [published] = await Promise.all([page.context().waitForEvent("page"), portLinks.click()]);

@@ -9,6 +9,8 @@ interface Cause { kind: string; message: string }
 interface Service {
   name: string; stack: string; service: string; mode: string; kind: string; state: string; image: string; ports: string[];
   routes?: string[];
+  /** By published port. */
+  schemes: Record<string, string>;
   wanted: number; up: number; updated: number; finished: number; spec_version: number;
   converged: boolean; removing: boolean; stopped: boolean; applied: boolean; job: boolean; container: boolean;
   waits: string | null; data_warnings?: string[]; updated_at: string;

@@ -1,8 +1,9 @@
 //! Services.
 
 use roster_model::{
+    assignment::PublishedPort,
     report::{LastRun, RunState, Runs, ServiceView},
-    spec::{Mode, NetworkMode, ServiceSpec, before_port},
+    spec::{Mode, NetworkMode, Protocol, ServiceSpec, before_port},
     to_compose,
 };
 use serde::Serialize;
@@ -160,6 +161,20 @@ pub fn kind(view: &ServiceView) -> &'static str {
 
 pub fn routes(view: &ServiceView) -> Vec<String> {
     view.spec.routes.iter().map(ToString::to_string).collect()
+}
+
+/// The scheme with which a browser is likely to open the port; `None` if it probably serves another protocol.
+pub fn url_scheme(port: &PublishedPort) -> Option<&'static str> {
+    /// The usual ports of databases and message brokers.
+    const NOT_HTTP: [u16; 10] = [1433, 1883, 3306, 4222, 5432, 5672, 6379, 9092, 11211, 27017];
+
+    match (port.protocol, port.target) {
+        (Protocol::Udp, _) => None,
+        (_, 443 | 8443) => Some("https"),
+        (_, 80) => Some("http"),
+        (_, target) if target < 1024 || NOT_HTTP.contains(&target) || NOT_HTTP.contains(&port.published) => None,
+        _ => Some("http"),
+    }
 }
 
 /// `8080->80/tcp`, as Docker shows them.

@@ -172,13 +172,14 @@ fn a_crash_is_explained_and_rolled_back() {
     let cluster = Cluster::start();
     let compose = |script| {
         format!(
-            "name: p\nservices:\n  web: {{image: roster-hello, init: true, ports: ['8080:8080'], command: [sh, -c, '{script}']}}\n"
+            "name: p\nservices:\n  web: {{image: roster-hello, init: true, ports: ['5432:8080', '8080:8080'], command: [sh, -c, '{script}']}}\n"
         )
     };
     let project = Project::new(&cluster, &compose("exec serve"));
     let applied = project.rctl("apply -d --wait");
     let url = applied.stderr.split_whitespace().find(|word| word.starts_with("http://")).expect("an address");
     cluster.netns.get(url).expect("it can be opened");
+    assert!(applied.stderr.contains(":5432") && applied.stderr.matches("http://").count() == 1, "{applied:?}");
 
     project.write("compose.yaml", &compose("echo no module $$((6*7)); exit 1"));
     let mut apply = project.on_terminal("apply");

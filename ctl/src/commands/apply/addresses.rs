@@ -11,13 +11,12 @@ use roster_model::{
     task::Task,
 };
 use roster_proto::wire;
+use roster_views::service::url_scheme;
 
 use crate::{error::Error, render::notice};
 
 /// Further ports of a service, as in a range, are left to `rctl services`.
 const MAX_PORTS: usize = 4;
-/// The usual ports of databases and message brokers, which a browser cannot open.
-const NOT_HTTP: [u16; 10] = [1433, 1883, 3306, 4222, 5432, 5672, 6379, 9092, 11211, 27017];
 
 /// Prints them on stderr, because scripts read the last line of stdout. The apply has succeeded even if this fails.
 pub(super) async fn print(client: &Client, stack: &StackSpec) {
@@ -65,11 +64,10 @@ fn address(port: &PublishedPort, node: &Node) -> String {
     let host =
         port.host_ip.filter(|address| !address.is_unspecified()).or_else(of_node).unwrap_or([127, 0, 0, 1].into());
     let socket = SocketAddr::new(host, port.published);
-    let address = match (port.protocol, port.target) {
-        (Protocol::Udp, _) => format!("{socket}/udp"),
-        (_, 443 | 8443) => format!("https://{socket}"),
-        (_, target) if target != 80 && target < 1024 || NOT_HTTP.contains(&target) => socket.to_string(),
-        _ => format!("http://{socket}"),
+    let address = match url_scheme(port) {
+        Some(scheme) => format!("{scheme}://{socket}"),
+        None if port.protocol == Protocol::Udp => format!("{socket}/udp"),
+        None => socket.to_string(),
     };
     if host.is_loopback() { format!("{address} (on node {} itself)", node.id) } else { address }
 }

@@ -23,25 +23,25 @@ export function progress(service) {
 }
 
 /**
- * UDP ports get no link, and neither do loopback ports, because the browser may be on another host.
- * @param {string} port Such as `8080->80/tcp` or `10.0.0.1:8080->80/tcp`. @param {string} nodeAddress
+ * Ports without a scheme get no link, and neither do loopback ports, because the browser may be on another host.
+ * @param {string} port Such as `8080->80/tcp` or `10.0.0.1:8080->80/tcp`. @param {string} nodeAddress @param {Service["schemes"]} schemes
  */
-function portLink(port, nodeAddress) {
-  const [, bound = "0.0.0.0", published, target] = port.match(/^(?:(.+):)?(\d+)->(\d+)\/tcp$/) ?? [];
-  if (!published || bound.startsWith("127.") || bound === "[::1]") return port;
+function portLink(port, nodeAddress, schemes) {
+  const [, bound = "0.0.0.0", published] = port.match(/^(?:(.+):)?(\d+)->\d+\/tcp$/) ?? [];
+  if (!schemes[published] || bound.startsWith("127.") || bound === "[::1]") return port;
   const nodeHost = nodeAddress.includes(":") ? `[${nodeAddress}]` : nodeAddress;
   const host = ["0.0.0.0", "[::]"].includes(bound) ? nodeHost : bound;
-  const url = `${["443", "8443"].includes(target) ? "https" : "http"}://${host}:${published}/`;
+  const url = `${schemes[published]}://${host}:${published}/`;
   return html`<a href=${url} title=${url} target="_blank" rel="noreferrer">${port}</a>`;
 }
 
 /** The links use the node of a replica that is up, because some ports are published only there. @param {string} id @param {Service} service */
-export function portLinks(id, { ports, routes = [] }) {
+export function portLinks(id, { ports, schemes, routes = [] }) {
   if (!ports.length && !routes.length) return "–";
   const task = currentTasks().find((task) => task.up && serviceOf(task) === id);
   const address = state.nodes.get(task?.node ?? "")?.address;
   const routeLinks = routes.map((url) => html`<li><a href=${url} target="_blank" rel="noreferrer">${url}</a></li>`);
-  return html`<ul class="ports">${routeLinks}${ports.map((port) => html`<li>${address ? portLink(port, address) : port}</li>`)}</ul>`;
+  return html`<ul class="ports">${routeLinks}${ports.map((port) => html`<li>${address ? portLink(port, address, schemes) : port}</li>`)}</ul>`;
 }
 
 /** @param {(service: Service) => boolean} isListed */
