@@ -136,7 +136,10 @@ pub(super) async fn converged(
         plan.services.iter().any(|service| service.action == ServiceAction::Update) || rollback::renames(&plan);
     match converge::wait(client, goal, waiting, quiet).await {
         Err(Error::NotConverged { summary, mut details }) if replaces => {
-            details.extend(Rollback::find(client, &plan).await.map(|rollback| format!("\n{}", rollback.advice(&plan))));
+            if let Some(rollback) = Rollback::find(client, &plan).await {
+                details.push('\n');
+                details.push_str(&rollback.advice(client, &plan).await);
+            }
             Err(Error::NotConverged { summary, details })
         }
         ending => ending,

@@ -6,15 +6,15 @@ use roster_client::{
     converge::Goal,
 };
 use roster_model::{
-    report::{FilePlan, Revision, ServiceAction, StackPlan},
-    spec::{FileId, FileKind},
+    report::{FilePlan, Revision, ServiceAction, ServicePlan, SlotAction, StackPlan},
+    spec::{FileId, FileKind, RestartCondition},
 };
 use roster_proto::wire::{self, change_rollout_request::Action};
 
 use super::review::Review;
 use crate::{
     cli::{Reveal, Waiting},
-    commands::{converge, rollout},
+    commands::{converge, plain, rollout},
     error::{Error, Outcome},
     render::{self, screen},
 };
@@ -62,12 +62,12 @@ impl Rollback {
         Some(Self::Revision { number: target.number, prunes })
     }
 
-    pub(super) fn advice(&self, plan: &StackPlan) -> String {
+    pub(super) async fn advice(&self, client: &Client, plan: &StackPlan) -> String {
         let stack = &plan.stack;
         match self {
             Self::Revision { number, prunes } => {
                 let command = format!("rctl rollback {}{stack} {number}", if *prunes { "--prune " } else { "" });
-                if has_snapshots(plan) {
+                if has_snapshots(plan) && may_have_migrated(client, plan).await {
                     format!("To roll back: {command}\nTo undo a migration too: {command} --data")
                 } else {
                     format!("To roll back: {command}")
@@ -82,6 +82,23 @@ impl Rollback {
 
 fn has_snapshots(plan: &StackPlan) -> bool {
     plan.volumes_to_snapshot().next().is_some()
+}
+
+/// False if the apply has only started servers that did not come up and have no volume with snapshots.
+async fn may_have_migrated(client: &Client, plan: &StackPlan) -> bool {
+    let Ok(views) = plain::listed(client, false).await else { return true };
+    let starts_replicas = |service: &&ServicePlan| {
+        service.slots.iter().any(|slot| matches!(slot.action, SlotAction::Start | SlotAction::Replace))
+    };
+    for service in plan.services.iter().filter(starts_replicas) {
+        let Some(view) = views.iter().find(|view| view.id == service.service) else { continue };
+        let has_data = plan.volumes_to_snapshot().any(|(name, _)| service.volumes.iter().any(|pin| pin.volume == *name));
+        let may_run_once = view.spec.is_job() || view.spec.restart.condition != RestartCondition::Always;
+        if has_data || may_run_once || view.converged {
+            return true;
+        }
+    }
+    false
 }
 
 /// Whether the plan does more than try a failed update again.

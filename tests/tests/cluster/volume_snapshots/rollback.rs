@@ -74,6 +74,15 @@ fn the_data_can_follow_a_rollback_of_only_the_code() {
     cluster.ok(&["rollback", "--data", "--yes", "--settle=1s", "shop"]);
     assert_has(&cluster, "good");
 
+    // A server without data that never comes up is no reason to give up the rows written since the snapshot.
+    let web = "services:\n  web: {image: roster-hello, init: true, network_mode: none}\n";
+    let good = good.replace("services:\n", web);
+    cluster.apply(&good);
+    let broken = cluster.spec(&good.replace("web: {", "web: {healthcheck: {test: 'false', start_period: 1h}, "));
+    let failed = cluster.rctl(&["apply", "--timeout=2s", &broken.to_string_lossy()]);
+    assert!(failed.stderr.contains("rctl rollback shop") && !failed.stderr.contains("--data"), "{failed:?}");
+    cluster.apply(&good);
+
     let broken = cluster.spec(&good.replace("sleep inf", "'false'"));
     let failed = cluster.rctl(&["apply", "--timeout=10s", &broken.to_string_lossy()]);
     assert!(failed.stderr.contains("To undo a migration too: rctl rollback shop"), "{failed:?}");
