@@ -98,6 +98,17 @@ fn help_of_every_command() {
     assert!(reported > 40, "{reported} commands");
 }
 
+#[test]
+fn the_short_help_fits_on_a_screen() {
+    let (code, text, _) = rctl(&["-h"]);
+    assert_eq!(code, Some(0));
+    let rows: usize = text.lines().map(|line| line.chars().count().div_ceil(80).max(1)).sum();
+    assert!(rows <= 40, "{rows} rows of 80 columns: {text}");
+    assert_eq!(rctl(&[]), (Some(1), String::new(), text.clone()));
+    assert_eq!(rctl(&["help"]), rctl(&["--help"]));
+    insta::assert_snapshot!("short_help", text);
+}
+
 /// Each completion script calls rctl with the variable and arguments used here. Without a controller, rctl completes
 /// what it knows locally.
 #[test]

@@ -72,6 +72,23 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("This program", &["version", "completion", "man"]),
 ];
 
+/// The commands that bare `rctl` and `rctl -h` list, so that their help fits on a screen.
+const COMMON: [&str; 15] = [
+    "apply", "plan", "rollback", "services", "scale", "rm", "ps", "why", "logs", "exec", "run", "volume", "ui", "node",
+    "cluster",
+];
+
+const COMMON_EXAMPLES: &str = "\
+Examples:
+  rctl apply                 deploy compose.yaml, and wait until it is up
+  rctl ps                    every replica, and why it is not running
+  rctl logs -f web           follow the logs of all replicas of web
+  rctl exec -it web.2 sh     a shell in one of them
+  rctl scale web=5           run five replicas
+
+`rctl --help` lists all commands, the options and the exit codes.
+`rctl COMMAND --help` describes one command.";
+
 /// An alias can expand to another one (`help images`), but never in a cycle.
 const MAX_STEPS: usize = 3;
 
@@ -81,7 +98,7 @@ pub fn command() -> Command {
     let template = format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{}{header}Options, for every command:{header:#}\n\
          {{options}}{{after-help}}",
-        groups(&command),
+        groups(&command, |_| true),
         header = command.get_styles().get_header(),
     );
     let names: Vec<String> = command.get_subcommands().map(|below| below.get_name().to_owned()).collect();
@@ -90,12 +107,23 @@ pub fn command() -> Command {
     command.help_template(template)
 }
 
-fn groups(command: &Command) -> String {
+/// Replaces the top-level help with the common commands.
+fn with_short_help(command: Command) -> Command {
+    let groups = groups(&command, |name| COMMON.contains(&name));
+    command.help_template(format!("{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}{COMMON_EXAMPLES}"))
+}
+
+fn groups(command: &Command, is_listed: fn(&str) -> bool) -> String {
     let header = command.get_styles().get_header();
     let literal = command.get_styles().get_literal();
-    let width = command.get_subcommands().map(|below| below.get_name().len()).max().unwrap_or_default();
+    let listed = command.get_subcommands().map(Command::get_name).filter(|name| is_listed(name));
+    let width = listed.map(str::len).max().unwrap_or_default();
     let mut out = String::new();
     for (title, names) in GROUPS {
+        let names = Vec::from_iter(names.iter().copied().filter(|name| is_listed(name)));
+        if names.is_empty() {
+            continue;
+        }
         out += &format!("{header}{title}:{header:#}\n");
         for name in names {
             let about = command.find_subcommand(name).and_then(Command::get_about).cloned().unwrap_or_default();
@@ -130,7 +158,9 @@ pub fn parse(mut words: Vec<OsString>) -> Result<Cli, Error> {
     }
     let grammar = command();
     for _ in 0..MAX_STEPS {
-        let error = match grammar.clone().try_get_matches_from(&words) {
+        let has_long_help = words.iter().any(|word| word == "--help");
+        let parser = if has_long_help { grammar.clone() } else { with_short_help(grammar.clone()) };
+        let error = match parser.try_get_matches_from(&words) {
             Ok(matches) => return Cli::from_arg_matches(&matches),
             // `config` takes an unknown subcommand for a file, which then conflicts with the next word.
             Err(error) if matches!(error.kind(), ErrorKind::InvalidSubcommand | ErrorKind::ArgumentConflict) => error,

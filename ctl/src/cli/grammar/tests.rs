@@ -27,6 +27,7 @@ fn every_command_stands_in_one_group_of_the_help() {
     let known: BTreeSet<&str> = commands.get_subcommands().map(Command::get_name).collect();
     assert_eq!(reported.iter().copied().collect::<BTreeSet<_>>(), known);
     assert_eq!(reported.len(), known.len(), "twice: {reported:?}");
+    assert!(COMMON.iter().all(|name| known.contains(name)), "{COMMON:?}");
 }
 
 #[test]
