@@ -96,14 +96,18 @@ Examples:
   rctl node label vm1 disk-")]
     Label(Label),
 
-    /// Confirm that nodes are powered off, so that their singletons can start elsewhere
+    /// Confirm that nodes are powered off, so that their volumes and singletons can be recovered
     #[command(after_help = "\
-Containers with `x-singleton: available` keep running when no controller is reachable. While their node does not \
-respond, only you can know whether they still run. Make sure that the host is off first, or two will run at once. A \
-node that responds cannot be fenced; a fenced node that returns is used again.
+While a node does not respond, only you can know whether its containers still run. After a fence, `rctl volume revert` \
+and `rctl volume import --replace` can restore its volumes on another node, and its containers with `x-singleton: \
+available` are replaced.
+
+Make sure that the host is off first, or two databases or singletons will run at once. A node that responds cannot be \
+fenced; a fenced node that returns is used again.
 
 Examples:
-  rctl node fence vm3")]
+  rctl node fence vm3
+  rctl node fence vm2 && rctl volume revert shop_data")]
     Fence(Nodes),
 
     /// Remove nodes from the cluster, and revoke their certificates
