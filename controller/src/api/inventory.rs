@@ -32,6 +32,7 @@ use super::{
 use crate::{
     auth::access_of,
     cluster::Cluster,
+    forward::Origin,
     status::{invalid_id, not_read, retry_safe},
 };
 
@@ -58,6 +59,7 @@ impl Inventory for Api {
             leader: leader.map(|node| node.id.to_string()).unwrap_or_default(),
             version: state.version.0,
             access: access_of(request.extensions()).to_string(),
+            caller: request.extensions().get::<Origin>().map(|origin| origin.caller.clone()).unwrap_or_default(),
             cluster: state.security.cluster.as_ref().map(ToString::to_string).unwrap_or_default(),
         }))
     }

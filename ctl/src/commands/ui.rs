@@ -25,10 +25,10 @@ pub(super) async fn run(args: Ui, options: &ConnectOptions) -> Result<Outcome, E
     let cannot = |error| Error::io("cannot listen on 127.0.0.1 (--port chooses another port)", error);
     let listener = bind(args.port).await.map_err(cannot)?;
     let port = listener.local_addr().map_err(cannot)?.port();
-    let context = options.context.clone();
+    let (context, cluster_name) = (options.context.clone(), options.target()?.context);
     let server = Server::new(
         transport,
-        Options { write: args.write, experiments: args.experiments, context, login: crate::registry::find_login },
+        Options { write: args.write, experiments: args.experiments, context, cluster_name, login: crate::registry::find_login },
     );
 
     let mut tokens = server.login_tokens();

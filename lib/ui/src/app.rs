@@ -15,6 +15,8 @@ pub struct Options {
     pub experiments: Option<PathBuf>,
     /// The context that the user has named, for the `rctl` commands that the page shows.
     pub context: Option<String>,
+    /// The context that has the cluster's endpoints, however it was chosen.
+    pub cluster_name: Option<String>,
     /// Finds the user's login for an image.
     pub login: fn(&str) -> LoginResult,
 }

@@ -48,7 +48,12 @@ fn views<T, V: for<'a> From<&'a T>>(items: &[T]) -> Json<Vec<V>> {
 
 pub(crate) async fn session(State(app): Shared) -> Json<Value> {
     let options = &app.options;
-    Json(json!({"write": options.write, "experiments": options.experiments, "context": options.context}))
+    Json(json!({
+        "write": options.write,
+        "experiments": options.experiments,
+        "context": options.context,
+        "cluster_name": options.cluster_name,
+    }))
 }
 
 /// A service's spec as Compose YAML.

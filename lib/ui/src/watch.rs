@@ -74,11 +74,13 @@ pub(crate) async fn open(State(app): Shared, upgrade: WebSocketUpgrade) -> Respo
 
 async fn relay(app: &App, page: &mut Outgoing) -> Result<()> {
     let mut client = InventoryClient::new(app.transport.clone());
-    let access = client.version(wire::InventoryVersionRequest {}).await?.into_inner().access;
+    let wire::InventoryVersion { access, cluster, caller, .. } =
+        client.version(wire::InventoryVersionRequest {}).await?.into_inner();
     let mut stream = client.follow(wire::FollowInventoryRequest {}).await?.into_inner();
     while let Some(wire::InventoryChanges { changes, more, .. }) = stream.message().await? {
         let changes = changes.into_iter().filter_map(|change| convert(change.change?).transpose());
-        page.json(Update { changes: changes.collect::<Result<_>>()?, more, access: &access }).await;
+        let changes = changes.collect::<Result<_>>()?;
+        page.json(Update { changes, more, access: &access, cluster: &cluster, caller: &caller }).await;
     }
     Ok(())
 }
@@ -89,6 +91,10 @@ struct Update<'a> {
     /// More messages of this version follow.
     more: bool,
     access: &'a str,
+    /// The cluster's ID. Empty for a standalone controller.
+    cluster: &'a str,
+    /// The user, as `ROLE/NAME`.
+    caller: &'a str,
 }
 
 fn convert(change: inventory_change::Change) -> Result<Option<Change>> {

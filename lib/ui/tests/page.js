@@ -338,6 +338,7 @@ services:
 
 async function phoneMenu() {
   const size = page.viewportSize();
+  assert.ok((await page.locator("header").boundingBox()).height < 60, "the header takes one row on a laptop");
   await page.setViewportSize({ width: 400, height: 800 });
   assert.ok((await page.locator("header").boundingBox()).height < 60, "the header takes one row");
   const link = page.getByRole("link", { name: "Volumes" });
@@ -364,6 +365,8 @@ async function outage() {
 async function stackUsers() {
   await open(await ask("ui-as-ann", "--write"));
   await see("Overview");
+  await see(JSON.parse(await ask("rctl", "cluster", "status", "-o", "json")).cluster, "header");
+  await see(/^ann$/, "header");
   await apply("name: notes\nservices: {web: {image: roster-hello, init: true}}");
   await row("notes/web");
   await go("stacks");
@@ -384,6 +387,7 @@ async function rights() {
     await see("Overview");
     await go("services/shop/api");
     await see("api.1");
+    await see(/^\w+ · read-only$/, "header");
     assert.equal(await page.locator("main").getByRole("button").count(), 0);
     assert.match(await scale(), refusal);
     await open(address);

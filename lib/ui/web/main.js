@@ -93,6 +93,19 @@ function setMenuOpen(isOpen) {
   changed();
 }
 
+/** Tells the pages of several clusters apart: the user's name for this one, or else its ID. */
+const clusterName = () => (state.version ? state.session.cluster_name || state.cluster || "standalone" : "");
+
+function identity() {
+  if (!state.version) return nothing;
+  const [role, user = role] = state.caller.split("/");
+  return html`
+    <div class="identity">
+      <b title="Cluster ${state.cluster || clusterName()}">${clusterName()}</b>
+      <small title=${user ? `User ${user}, with the role ${role}` : nothing}>${[user, mayWrite() ? "" : "read-only"].filter(Boolean).join(" · ")}</small>
+    </div>`;
+}
+
 function page() {
   const [first = "overview", ...path] = location.hash.split("/").slice(1).filter(Boolean);
   const name = FORMER_NAMES.get(first) ?? first;
@@ -101,10 +114,10 @@ function page() {
     html`<a href="#/${title.toLowerCase()}" aria-current=${title.toLowerCase() === section ? "page" : nothing}>${title}</a>`;
   return html`
     <header>
-      <span class="brand"><img src="/icon.svg" alt="" />Roster <small>${state.session.context}</small></span>
+      <span class="brand"><img src="/icon.svg" alt="" /><span>Roster</span></span>
+      ${identity()}
       <button class="menu" aria-expanded=${isMenuOpen} @click=${() => setMenuOpen(!isMenuOpen)}>Menu</button>
       <nav aria-label="Views" @click=${() => setMenuOpen(false)}>${MENU.map(link)}${mayWrite() ? link("Apply") : nothing}</nav>
-      ${mayWrite() || !state.version ? nothing : html`<small class="note">read-only</small>`}
       <input type="search" aria-label="Search this view" placeholder="Search  /" @input=${searched} />
     </header>
     <main tabindex="-1"><div role="status">${outage()}</div>${content(name, path)}</main>
@@ -113,7 +126,7 @@ function page() {
 
 onChange(() => {
   render(page(), document.body);
-  document.title = `${document.querySelector("h1")?.textContent} · Roster`;
+  document.title = [document.querySelector("h1")?.textContent, clusterName(), "Roster"].filter(Boolean).join(" · ");
 });
 
 addEventListener("hashchange", () => {

@@ -20,7 +20,12 @@ export const state = {
   /** Counts the updates; 0 until the first has arrived. */
   version: 0,
   access: "view",
-  session: { write: false, experiments: /** @type {string | null} */ (null), context: /** @type {string | null} */ (null) },
+  /** The cluster's ID; empty for a standalone controller. */
+  cluster: "",
+  /** The user, as `ROLE/NAME`; empty with a controller of an earlier release. */
+  caller: "",
+  /** @type {Session} */
+  session: { write: false, experiments: null, context: null, cluster_name: null },
   /** Since when the data has not been updated, and why. @type {{since: number, why: string} | null} */
   outage: null,
   /** Why the browser is not signed in. */
@@ -75,7 +80,7 @@ function watch() {
       else objects.delete(key);
     }
     if (update.more) return;
-    Object.assign(state, next, { version: state.version + 1, access: update.access, outage: null });
+    Object.assign(state, next, { version: state.version + 1, access: update.access, cluster: update.cluster, caller: update.caller, outage: null });
     changed();
   };
   updates.onclose = () => {

@@ -4,6 +4,8 @@ type Template = import("lit-html").TemplateResult;
 type Tone = "good" | "busy" | "bad" | "off";
 type Query = Record<string, string | number | boolean>;
 
+interface Session { write: boolean; experiments: string | null; context: string | null; cluster_name: string | null }
+
 interface Cause { kind: string; message: string }
 
 interface Service {
