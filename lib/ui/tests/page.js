@@ -14,6 +14,14 @@ async function confirm(...texts) {
   await page.locator("dialog").waitFor({ state: "hidden" });
 }
 
+/** Clicks a column's title, and waits until the cells of `column` are in the expected order. */
+async function sortBy(title, order, column, expected) {
+  await click(title, "thead");
+  await see(title, `th[aria-sort=${order}]`);
+  const isSorted = ([column, expected]) => `${[...document.querySelectorAll(`td[data-title="${column}"]`)].map((cell) => cell.innerText)}` === expected;
+  await page.waitForFunction(isSorted, [column, `${expected}`]);
+}
+
 const stack = (version) => `name: shop
 services:
   web:
@@ -63,6 +71,12 @@ async function applyAndViews() {
   await published.getByText(/web\.\d/).waitFor();
   await published.close();
   assert.match(await ask("rctl", "ps", "-o", "wide", "shop/web.1"), /8000->8080\/tcp/);
+  await sortBy("Service", "ascending", "Service", ["shop/api", "shop/db", "shop/web", "shop/worker"]);
+  await sortBy("Service", "descending", "Service", ["shop/worker", "shop/web", "shop/db", "shop/api"]);
+  await sortBy("Up", "ascending", "Service", ["shop/worker", "shop/api", "shop/db", "shop/web"]);
+  await sortBy("Ports", "ascending", "Service", ["shop/web", "shop/api", "shop/db", "shop/worker"]);
+  await sortBy("Ports", "descending", "Service", ["shop/web", "shop/api", "shop/db", "shop/worker"]);
+  await audit("sorted");
   await page.keyboard.press("/");
   await page.keyboard.type("wor");
   await page.waitForFunction(() => document.querySelectorAll("tbody tr").length === 1);
@@ -388,7 +402,7 @@ async function rights() {
     await go("services/shop/api");
     await see("api.1");
     await see(/^\w+ · read-only$/, "header");
-    assert.equal(await page.locator("main").getByRole("button").count(), 0);
+    assert.equal(await page.locator("main button:not(th button)").count(), 0);
     assert.match(await scale(), refusal);
     await open(address);
     await see("this address was already used");

@@ -2,37 +2,55 @@
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { relative } from "./format.js";
-import { changed, isCanary, replicaOf, retain, state, titleOf } from "./store.js";
+import { byName, changed, isCanary, replicaOf, retain, state, titleOf } from "./store.js";
 
 /** How many rows a table shows at first, and adds for each click. */
 const PAGE = 100;
 
+/** @type {Tone[]} */
+export const WORST_FIRST = ["bad", "busy", "good", "off"];
+
+/** @typedef {string | number | undefined} SortKey */
+
+/** Sets the value by which a table sorts a cell with this content. @param {SortKey} sortKey @param {Template} template */
+export const sortable = (sortKey, template) => Object.assign(template, { sortKey });
+
+/** Text and numbers are their own keys. Blank cells, and templates that are not `sortable`, have none. @param {any} content @returns {SortKey} */
+function sortKeyOf(content) {
+  if (Array.isArray(content)) return content.map(sortKeyOf).find((key) => key !== undefined);
+  if (content === "" || content === "–") return undefined;
+  return ["string", "number"].includes(typeof content) ? content : content?.sortKey;
+}
+
 /** Every state has a shape and a word, besides its colour. @param {[Tone, string]} status */
-export const badge = ([tone, word]) => html`<span class="badge"><i class="mark ${tone}"></i>${word}</span>`;
+export const badge = ([tone, word]) => sortable(`${WORST_FIRST.indexOf(tone)} ${word}`, html`<span class="badge"><i class="mark ${tone}"></i>${word}</span>`);
 
 /** @param {string} time */
-export const age = (time) => html`<time datetime=${time} title=${new Date(time).toLocaleString()}>${relative(time)}</time>`;
+export const age = (time) => sortable(Date.parse(time), html`<time datetime=${time} title=${new Date(time).toLocaleString()}>${relative(time)}</time>`);
+
+/** @param {string} path @param {string} text */
+export const link = (path, text) => sortable(text, html`<a href="#/${path}">${text}</a>`);
 
 /** @param {string} id */
-export const serviceLink = (id) => html`<a href="#/services/${id}">${state.services.get(id)?.name ?? id}</a>`;
+export const serviceLink = (id) => link(`services/${id}`, state.services.get(id)?.name ?? id);
 
 /** @param {string} name */
-export const stackLink = (name) => html`<a href="#/stacks/${name}">${name}</a>`;
+export const stackLink = (name) => link(`stacks/${name}`, name);
 
 /** @param {Task} task */
 export const canaryTag = (task) => (isCanary(task) ? html` <span class="tag">canary</span>` : nothing);
 
 /** @param {Task} task */
-export const replicaLink = (task) => html`<a href="#/replicas/${replicaOf(task)}">${titleOf(task)}</a>${canaryTag(task)}`;
+export const replicaLink = (task) => [link(`replicas/${replicaOf(task)}`, titleOf(task)), canaryTag(task)];
 
 /** For a replica that may no longer exist. @param {string} service @param {string} slot */
 export function slotLink(service, slot) {
   const known = state.services.get(service);
-  return html`<a href="#/replicas/${service}.${slot}">${known?.container ? known.name : `${service}.${slot}`}</a>`;
+  return link(`replicas/${service}.${slot}`, known?.container ? known.name : `${service}.${slot}`);
 }
 
 /** @param {string | null} name */
-export const nodeLink = (name) => (name ? html`<a href="#/nodes/${name}">${name}</a>` : "–");
+export const nodeLink = (name) => (name ? link(`nodes/${name}`, name) : "–");
 
 /** @param {unknown[]} items */
 export const commas = (items) => (items.length ? items.map((item, index) => [index ? ", " : "", item]) : "–");
@@ -68,8 +86,8 @@ export const facts = (pairs) => html`
   <dl class="facts">${pairs.filter(([, value]) => value).map(([name, value]) => html`<div><dt>${name}</dt><dd>${withCode(value)}</dd></div>`)}</dl>`;
 
 /** @param {number} part @param {number} whole @param {string} text */
-export const meter = (part, whole, text) => html`
-  <span class="meter"><span class="track"><span style="width:${Math.min(100, (100 * part) / (whole || 1))}%"></span></span>${text}</span>`;
+export const meter = (part, whole, text) => sortable(part / (whole || 1), html`
+  <span class="meter"><span class="track"><span style="width:${Math.min(100, (100 * part) / (whole || 1))}%"></span></span>${text}</span>`);
 
 /** @template T @param {{data: T | undefined, error: string}} resource @param {(data: T) => unknown} view */
 export const loaded = ({ data, error }, view) => [
@@ -83,32 +101,60 @@ function tableCell(title, content) {
   return html`<td data-title=${title} class=${isBlank ? "blank" : nothing}>${content}</td>`;
 }
 
+/** @param {string | number} a @param {string | number} b */
+const compare = (a, b) => (typeof a === "number" && typeof b === "number" ? a - b : byName(`${a}`.toLowerCase(), `${b}`.toLowerCase()));
+
 /**
+ * Rows without a key come last in both directions, and equal rows keep their order.
+ * @template T @param {T[]} rows @param {(row: T) => unknown} cell @param {boolean} isDescending
+ */
+function sorted(rows, cell, isDescending) {
+  const keyed = rows.map((row) => ({ row, key: sortKeyOf(cell(row)) }));
+  keyed.sort(({ key: a }, { key: b }) => {
+    if (a === undefined || b === undefined) return Number(a === undefined) - Number(b === undefined);
+    return isDescending ? compare(b, a) : compare(a, b);
+  });
+  return keyed.map(({ row }) => row);
+}
+
+/**
+ * A click on a column's title sorts all rows by it, and another click reverses the order.
  * @template T
  * @param {string} name What the rows are, in the plural.
  * @param {T[]} rows
  * @param {Record<string, (row: T) => unknown>} columns
  */
 export function table(name, rows, columns) {
+  const shown = retain(`rows ${location.hash} ${name}`, () => ({ count: PAGE, sortedBy: "", isDescending: false, close() {} }));
   if (!rows.length) return note(state.search ? `No ${name} match “${state.search}”.` : `No ${name}.`);
-  const shown = retain(`rows ${location.hash} ${name}`, () => ({ count: PAGE, close() {} }));
   const more = () => {
     shown.count += PAGE;
     changed();
+  };
+  const visible = (shown.sortedBy in columns ? sorted(rows, columns[shown.sortedBy], shown.isDescending) : rows).slice(0, shown.count);
+  const header = (/** @type {string} */ title) => {
+    const isSorted = title === shown.sortedBy;
+    const sort = () => {
+      [shown.sortedBy, shown.isDescending] = [title, title === shown.sortedBy && !shown.isDescending];
+      changed();
+    };
+    const hasKeys = visible.some((row) => sortKeyOf(columns[title](row)) !== undefined);
+    const order = shown.isDescending ? "descending" : "ascending";
+    return html`<th scope="col" aria-sort=${isSorted ? order : nothing}>${hasKeys ? html`<button @click=${sort}>${title}</button>` : title}</th>`;
   };
   const cells = (/** @type {T} */ row) => Object.entries(columns).map(([title, cell]) => tableCell(title, cell(row)));
   return html`
     <div class="table" role="group" aria-label=${name} tabindex="0">
       <table>
-        <thead><tr>${Object.keys(columns).map((title) => html`<th scope="col">${title}</th>`)}</tr></thead>
-        <tbody>${rows.slice(0, shown.count).map((row) => html`<tr>${cells(row)}</tr>`)}</tbody>
+        <thead><tr>${Object.keys(columns).map(header)}</tr></thead>
+        <tbody>${visible.map((row) => html`<tr>${cells(row)}</tr>`)}</tbody>
       </table>
     </div>
     ${rows.length > shown.count ? html`<button class="more" @click=${more}>Show more of ${rows.length} ${name}</button>` : nothing}`;
 }
 
 /** Text that may wrap in a table. @param {unknown} text */
-export const prose = (text) => html`<span class="prose">${withCode(text)}</span>`;
+export const prose = (text) => sortable(sortKeyOf(text), html`<span class="prose">${withCode(text)}</span>`);
 
 /**
  * @template {string | number} T

@@ -1,7 +1,7 @@
 // Tables of events. The controller searches and groups them.
 
 import { html, nothing } from "./vendor/lit-html.js";
-import { badge, loaded, nodeLink, note, prose, select, serviceLink, slotLink, stackLink, table, toolbar, withCode } from "./components.js";
+import { badge, loaded, nodeLink, note, prose, select, serviceLink, slotLink, sortable, stackLink, table, toolbar, withCode } from "./components.js";
 import { moment, plural, withLocalTimes } from "./format.js";
 import { rangePicker } from "./range.js";
 import { changed, resource, retain, state } from "./store.js";
@@ -44,7 +44,7 @@ function description(event) {
 /** @param {string} name What the events are, in the plural. @param {ClusterEvent[]} events */
 export const eventTable = (name, events) =>
   table(name, events, {
-    Time: ({ at }) => html`<time datetime=${at} title=${new Date(at).toLocaleString()}>${moment(at)}</time>`,
+    Time: ({ at }) => sortable(Date.parse(at), html`<time datetime=${at} title=${new Date(at).toLocaleString()}>${moment(at)}</time>`),
     Severity: ({ severity }) => badge([TONES[severity], severity]),
     Subject: subject,
     Event: description,

@@ -1,7 +1,7 @@
 // Events, and incidents with the phases of their recovery.
 
 import { html } from "../vendor/lit-html.js";
-import { age, badge, heading, loaded, prose, slotLink, table, tabs, toolbar } from "../components.js";
+import { age, badge, heading, loaded, prose, slotLink, sortable, table, tabs, toolbar } from "../components.js";
 import { eventBrowser } from "../events.js";
 import { duration, why } from "../format.js";
 import { rangeOptions, rangePicker } from "../range.js";
@@ -33,7 +33,7 @@ function incidentTable({ incidents }) {
       When: (incident) => age(incident.at),
       Replica: ({ service, slot }) => slotLink(service, slot),
       Node: ({ node, successor }) => (successor?.node && successor.node !== node ? `${node} → ${successor.node}` : node),
-      "Down for": ({ successor, milliseconds: { sum } }) => (sum !== null ? duration(sum) : successor ? "unknown" : badge(["bad", "Not up yet"])),
+      "Down for": ({ successor, milliseconds: { sum } }) => (sum !== null ? sortable(sum, html`${duration(sum)}`) : successor ? "unknown" : badge(["bad", "Not up yet"])),
       Phases: (incident) => (incident.milliseconds.sum === null ? "" : bar(incident, longest)),
       Cause: (incident) => prose(why(incident.cause)),
     }),

@@ -1,7 +1,7 @@
 // The reports of experiments.
 
 import { html } from "../vendor/lit-html.js";
-import { age, heading, loaded, note, table } from "../components.js";
+import { age, heading, link, loaded, note, table } from "../components.js";
 import { matches, resource, state } from "../store.js";
 
 const MAX_AGE_MS = 10_000;
@@ -9,7 +9,7 @@ const MAX_AGE_MS = 10_000;
 /** @param {{name: string, written: string}[]} reports */
 const reportTable = (reports) =>
   table("reports", reports.filter((report) => matches(report.name)), {
-    Report: ({ name }) => html`<a href="#/experiments/${encodeURIComponent(name)}">${name}</a>`,
+    Report: ({ name }) => link(`experiments/${encodeURIComponent(name)}`, name),
     Written: (report) => age(report.written),
   });
 

@@ -3,7 +3,7 @@
 import { html, nothing } from "../vendor/lit-html.js";
 import { actionButton } from "../actions.js";
 import { nodeMeters, usage } from "../charts.js";
-import { age, badge, facts, heading, nodeLink, loaded, note, section, table } from "../components.js";
+import { age, badge, facts, heading, nodeLink, loaded, note, section, sortable, table } from "../components.js";
 import { eventBrowser } from "../events.js";
 import { bytes, nodeState } from "../format.js";
 import { byName, currentTasks, hasEnded, matches, resource, state } from "../store.js";
@@ -19,8 +19,8 @@ const nodeTable = ({ nodes }) =>
     CPU: (node) => nodeMeters(node.name)?.CPU ?? "–",
     Memory: (node) => nodeMeters(node.name)?.Memory ?? "–",
     Disk: (node) => nodeMeters(node.name)?.Disk ?? "–",
-    "Reserved CPUs": (node) => `${node.reserved_cpus} of ${node.cpus}`,
-    "Reserved memory": (node) => `${bytes(node.reserved_memory)} of ${bytes(node.memory)}`,
+    "Reserved CPUs": (node) => sortable(node.reserved_cpus, html`${node.reserved_cpus} of ${node.cpus}`),
+    "Reserved memory": (node) => sortable(node.reserved_memory, html`${bytes(node.reserved_memory)} of ${bytes(node.memory)}`),
     Version: (node) => node.agent_version,
   });
 

@@ -1,12 +1,15 @@
 // Volumes, networks and images.
 
 import { html } from "../vendor/lit-html.js";
-import { age, badge, commas, heading, nodeLink, loaded, meter, prose, serviceLink, table } from "../components.js";
+import { age, badge, commas, heading, nodeLink, loaded, meter, prose, serviceLink, sortable, table } from "../components.js";
 import { bytes, imageName } from "../format.js";
 import { byName, matches, resource } from "../store.js";
 
 /** Listing volumes or images asks every node. */
 const MAX_AGE_MS = 10_000;
+
+/** @param {number} count */
+const size = (count) => sortable(count, html`${bytes(count)}`);
 
 /** @param {Volume} volume */
 function volumeState({ moving_to, copy_of, copy_role, copy_reason, services }) {
@@ -38,9 +41,9 @@ function imageTable(copies) {
   const names = (/** @type {StoredImage[]} */ same) => [...new Set(same.flatMap((image) => image.names.map(imageName)))];
   const images = [...Map.groupBy(copies, (image) => image.id).values()].filter((same) => matches(...names(same), same[0].id));
   return table("images", images.sort((a, b) => byName(names(a).join(), names(b).join())), {
-    Image: (same) => (names(same).length ? html`<ul class="image-names">${names(same).map((name) => html`<li>${name}</li>`)}</ul>` : "(no name)"),
+    Image: (same) => (names(same).length ? sortable(names(same)[0], html`<ul class="image-names">${names(same).map((name) => html`<li>${name}</li>`)}</ul>`) : "(no name)"),
     ID: ([image]) => html`<code>${image.id.slice(7, 19)}</code>`,
-    Size: ([image]) => bytes(image.size),
+    Size: ([image]) => size(image.size),
     Nodes: (same) => prose(commas(same.map((image) => nodeLink(image.node)))),
   });
 }

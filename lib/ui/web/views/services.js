@@ -1,7 +1,7 @@
 // The list of services and plain containers, and the tables of services and replicas that several views show.
 
 import { html, nothing } from "../vendor/lit-html.js";
-import { age, badge, heading, meter, nodeLink, prose, replicaLink, section, serviceLink, table } from "../components.js";
+import { age, badge, heading, meter, nodeLink, prose, replicaLink, section, serviceLink, sortable, table } from "../components.js";
 import { imageName, serviceState, taskState, why } from "../format.js";
 import { byName, currentTasks, matches, replicaOf, serviceOf, state, titleOf } from "../store.js";
 
@@ -41,7 +41,8 @@ export function portLinks(id, { ports, schemes, routes = [] }) {
   const task = currentTasks().find((task) => task.up && serviceOf(task) === id);
   const address = state.nodes.get(task?.node ?? "")?.address;
   const routeLinks = routes.map((url) => html`<li><a href=${url} target="_blank" rel="noreferrer">${url}</a></li>`);
-  return html`<ul class="ports">${routeLinks}${ports.map((port) => html`<li>${address ? portLink(port, address, schemes) : port}</li>`)}</ul>`;
+  const links = ports.map((port) => html`<li>${address ? portLink(port, address, schemes) : port}</li>`);
+  return sortable(routes[0] ?? ports[0], html`<ul class="ports">${routeLinks}${links}</ul>`);
 }
 
 /** @param {(service: Service) => boolean} isListed */

@@ -3,7 +3,7 @@
 import { html } from "../vendor/lit-html.js";
 import { lifecycleButtons } from "../actions.js";
 import { usage } from "../charts.js";
-import { badge, commas, heading, meter, note, prose, section, serviceLink, stackLink, table, tabs } from "../components.js";
+import { WORST_FIRST, badge, commas, heading, meter, note, prose, section, serviceLink, stackLink, table, tabs } from "../components.js";
 import { eventBrowser } from "../events.js";
 import { serviceState } from "../format.js";
 import { log, logCommand } from "../logs.js";
@@ -11,9 +11,6 @@ import { MAX_LOGS, serviceProblem } from "../problems.js";
 import { byName, currentTasks, hasEnded, matches, resource, serviceOf, state } from "../store.js";
 import { revisions } from "./revisions.js";
 import { expectedReplicas, replicaTable, serviceTable } from "./services.js";
-
-/** @type {Tone[]} */
-const WORST_FIRST = ["bad", "busy", "good", "off"];
 
 const byStack = () => Map.groupBy([...state.services.values()].filter((service) => !service.container), (service) => service.stack);
 
