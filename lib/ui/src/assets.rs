@@ -15,6 +15,7 @@ macro_rules! files {
 
 const FILES: &[(&str, &str)] = files! {
     "actions.js"
+    "ansi.js"
     "api.js"
     "charts.js"
     "components.js"

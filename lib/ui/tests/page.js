@@ -282,13 +282,19 @@ services:
 async function markupAndFloods() {
   const quoted = JSON.stringify(MARKUP);
   await ask("rctl", "node", "label", "h1", `note=${MARKUP}`);
+  const colors = JSON.stringify(`\\033]0;title\\007\\033[2K\\033[1;31m${MARKUP}\\033[0m plain \\033[38;5;34mgreen \\033[38;2;0;0;255;43mblue\\033[m\\n`);
   await apply(`name: odd
 services:
   text: {image: roster-hello, init: true, labels: {a: ${quoted}}, command: [sh, -c, 'echo "$$0"; sleep inf', ${quoted}]}
+  colors: {image: roster-hello, init: true, command: [sh, -c, 'printf "$$0"; sleep inf', ${colors}]}
   absent: {image: roster-hello, command: [${quoted}]}
   flood: {image: roster-hello, init: true, command: [sh, -c, "while seq 3000; do sleep 0.3; done"]}
 `);
   for (const path of ["nodes/h1", "services/odd/text/logs", "services/odd/text/spec", "services/odd/absent"]) await visit(path, MARKUP);
+  await visit("services/odd/colors/logs", MARKUP);
+  assert.equal(await page.locator(".log div > span").textContent(), `${MARKUP} plain green blue`);
+  const styles = await page.locator(".log samp").evaluateAll((all) => all.map((it) => [it.className, it.textContent]));
+  assert.deepEqual(styles, [["bold color-1", MARKUP], ["color-2", "green "], ["color-4 background-3", "blue"]]);
   await go("services/odd/flood/logs");
   await see(/\d\d,\d+ lines came too quickly/);
   assert.ok((await page.locator(".log div").count()) <= 1000);

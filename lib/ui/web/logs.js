@@ -1,6 +1,7 @@
 // The merged log of a stack, a service or a replica, which follows replacements. The nodes search it.
 
 import { html, nothing } from "./vendor/lit-html.js";
+import { colored } from "./ansi.js";
 import { download, messageOf, search, socket } from "./api.js";
 import { note, select, toolbar } from "./components.js";
 import { moment, plural, withLocalTimes } from "./format.js";
@@ -15,10 +16,6 @@ const MIN_TAIL = 20;
 
 /** @type {[string, string][]} */
 const ATTEMPTS = [["", "All"], ["previous", "Previous"], ["first-failure", "First failure"]];
-
-/** Removes terminal escape sequences. @param {string} text */
-// eslint-disable-next-line no-control-regex
-export const plain = (text) => text.replace(/\x1b\[[0-9;?]*[a-zA-Z]|\r$/g, "");
 
 class Log {
   /** @type {LogLine[]} */
@@ -122,7 +119,7 @@ export function log(base, target, attempt, { replicas, cause, isContainer }) {
     )}
     ${[log.status, ...log.gaps].filter(Boolean).map((text) => html`<p class="warning">${withLocalTimes(text)}</p>`)}
     <div class="log" role="log" aria-live="off" aria-label="Log" tabindex="0" @scroll=${(/** @type {Event} */ event) => log.scrolled(event)}>
-      ${log.shown.map((line) => html`<div><time>${moment(line.at)}</time> <b>${line.replica}</b> <span>${plain(line.text)}</span></div>`)}
+      ${log.shown.map((line) => html`<div><time>${moment(line.at)}</time> <b>${line.replica}</b> <span>${colored(line.text)}</span></div>`)}
       ${log.shown.length ? nothing : html`<p class="note">${empty}</p>`}
     </div>
     ${note(notes.join(" "))}`;

@@ -1,10 +1,10 @@
 // Why a service or a replica is not up, with its last output.
 
 import { html, nothing } from "./vendor/lit-html.js";
+import { colored } from "./ansi.js";
 import { age, badge, replicaLink, serviceLink, withCode } from "./components.js";
 import { findEvents } from "./events.js";
 import { relative, serviceState, why } from "./format.js";
-import { plain } from "./logs.js";
 import { replicaOf, resource, state } from "./store.js";
 
 /** How many problems of a list come with log lines, each of which takes a request. */
@@ -24,7 +24,7 @@ function lastLines(task) {
   const failed = [task, state.tasks.get(task.replaces ?? "")].find((task) => task?.started);
   /** @type {LogLine[] | undefined} */
   const lines = failed && resource("last-lines", { task: failed.id }, 10_000).data;
-  return lines?.length ? html`<pre class="lines">${lines.map((line) => plain(line.text)).join("\n")}</pre>` : nothing;
+  return lines?.length ? html`<pre class="lines">${lines.map((line, index) => [index ? "\n" : "", colored(line.text)])}</pre>` : nothing;
 }
 
 /** @param {[Tone, string]} status @param {unknown} subject @param {unknown} text @param {unknown} [details] */
