@@ -14,6 +14,7 @@ use roster_model::{
     incident::Incident,
     node::{Node, NodeState},
     report::{ImageInfo, NetworkInfo, Revision, ServiceView, VolumeView},
+    spec::sent_files::NAME_PREFIX,
     time::Timestamp,
     to_compose,
 };
@@ -167,7 +168,10 @@ pub(crate) async fn networks(State(app): Shared) -> Result<Json<Vec<NetworkView>
     Ok(views::<NetworkInfo, _>(&all(response.networks)?))
 }
 
+/// Omits the images that only carry a project's files.
 pub(crate) async fn images(State(app): Shared) -> Result<Json<Vec<ImageView>>> {
     let response = app.control().list_images(wire::ListImagesRequest::default()).await?;
-    Ok(views::<ImageInfo, _>(&all(response.into_inner().images)?))
+    let mut images: Vec<ImageInfo> = all(response.into_inner().images)?;
+    images.retain(|image| image.names.is_empty() || !image.names.iter().all(|name| name.starts_with(NAME_PREFIX)));
+    Ok(views(&images))
 }

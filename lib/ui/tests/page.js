@@ -106,6 +106,8 @@ async function applyAndViews() {
   await ask("rctl", "image", "tag", "with-volume", longName);
   await visit("images", "roster-hello", longName);
   assert.ok((await page.getByText(longName).boundingBox()).height < 30, "the name takes one line");
+  assert.match(await ask("rctl", "image", "ls"), /roster-files/);
+  assert.doesNotMatch(await page.locator("main").innerText(), /roster-files/);
   await visit("experiments", "first/report.html");
   await page.getByRole("link", { name: "first/report.html" }).click();
   await page.frameLocator("iframe").getByText("A report").waitFor();

@@ -23,6 +23,11 @@ fn every_view_and_action_works_in_a_browser() {
     let context = tempfile::tempdir().unwrap();
     fs::write(context.path().join("Dockerfile"), "FROM roster-hello\nVOLUME /var/db\n").unwrap();
     cluster.ok(&["build", "-t", "with-volume", &context.path().to_string_lossy()]);
+    // The page must not list the image that carries this file.
+    let mount = format!("{}:/Dockerfile:ro", context.path().join("Dockerfile").display());
+    let files = format!("name: files\nx-send: true\nservices: {{a: {{image: roster-hello, scale: 0, volumes: ['{mount}']}}}}");
+    cluster.apply(&files);
+    cluster.ok(&["rm", "files"]);
     let viewer = directory.path().join("viewer");
     cluster.ok(&["user", "add", "viewer", "--role", "viewer", "--out", &viewer.to_string_lossy()]);
     let ann = directory.path().join("ann");
