@@ -48,6 +48,7 @@ const FILES: &[(&str, &str)] = files! {
     "views/service.js"
     "views/services.js"
     "views/stacks.js"
+    "views/volumes.js"
 };
 
 /// The page's own routes are in the URL's fragment, so every view is at `/`.

@@ -1,8 +1,8 @@
 //! Serves Roster's web page on loopback, and translates its requests to gRPC calls with the user's credentials.
 //!
 //! The page is in `web/`: ES modules that the browser loads as they are. It holds the cluster's state itself, which
-//! `watch` keeps current over a WebSocket. `reads` and `usage` answer for the other views, `actions` plans and makes changes,
-//! `logs` and `shell` stream, and `guard` checks every request first.
+//! `watch` keeps current over a WebSocket. `reads`, `usage` and `volumes` answer for the other views, `actions` plans
+//! and makes changes, `logs` and `shell` stream, and `guard` checks every request first.
 //!
 //! Guarantees: the server stores no data of the cluster and decides no rights; the controller does. It changes nothing
 //! unless [`Options::write`] is set. The page loads nothing from any other origin.
@@ -18,6 +18,7 @@ mod reads;
 mod shell;
 mod socket;
 mod usage;
+mod volumes;
 mod watch;
 
 use std::{io, sync::Arc};
@@ -72,7 +73,8 @@ impl Server {
             .route("/metrics", get(usage::metrics))
             .route("/nodes", get(reads::nodes))
             .route("/cluster", get(reads::cluster))
-            .route("/volumes", get(reads::volumes))
+            .route("/volumes", get(volumes::list))
+            .route("/volume-sizes", get(volumes::sizes))
             .route("/networks", get(reads::networks))
             .route("/images", get(reads::images))
             .route("/experiments", get(experiments::list))

@@ -13,7 +13,7 @@ use roster_model::{
     fault::Fault,
     incident::Incident,
     node::{Node, NodeState},
-    report::{ImageInfo, NetworkInfo, Revision, ServiceView, VolumeView},
+    report::{ImageInfo, NetworkInfo, Revision, ServiceView},
     spec::sent_files::NAME_PREFIX,
     time::Timestamp,
     to_compose,
@@ -29,7 +29,6 @@ use roster_views::{
     network::NetworkView,
     node::{Load, NodeView},
     time::moment,
-    volume::VolumeDocument,
     why::ChoiceView,
 };
 use serde::Deserialize;
@@ -155,12 +154,6 @@ pub(crate) async fn nodes(State(app): Shared) -> Result<Json<Value>> {
 pub(crate) async fn cluster(State(app): Shared) -> Result<Json<ClusterView>> {
     let status = roster_client::cluster_over(app.transport.clone()).status(wire::ClusterStatusRequest {}).await?;
     Ok(Json(ClusterView::new(status.get_ref(), now())))
-}
-
-pub(crate) async fn volumes(State(app): Shared) -> Result<Json<Vec<VolumeDocument>>> {
-    let request = wire::ListVolumesRequest { spares_data: true, ..Default::default() };
-    let response = roster_client::volumes_over(app.transport.clone()).list(request).await?;
-    Ok(views::<VolumeView, _>(&all(response.into_inner().volumes)?))
 }
 
 pub(crate) async fn networks(State(app): Shared) -> Result<Json<Vec<NetworkView>>> {

@@ -115,6 +115,21 @@ async function applyAndViews() {
   await page.frameLocator("iframe").getByText("A report").waitFor();
 }
 
+async function volumeSizesAndSnapshots() {
+  let measurements = 0;
+  page.on("request", (request) => (measurements += Number(request.url().includes("volume-sizes"))));
+  await go("volumes");
+  await see("Measured");
+  await ask("rctl", "exec", "shop/db", "dd", "if=/dev/urandom", "of=/data/rows", "bs=1M", "count=3");
+  await ask("rctl", "volume", "snapshot", "shop_data");
+  await row("shop_data", "In use", /1, last \d+ s ago/);
+  await row("shop_data.snapshot-", "Complete");
+  assert.equal(measurements, 1, "a refresh of the list measures nothing");
+  await click("Measure sizes");
+  await row("shop_data", "3 MiB");
+  await audit("volume-snapshots");
+}
+
 async function failuresAndShells() {
   await go("replicas/shop/api.1");
   await click("Kill");
@@ -206,7 +221,11 @@ async function nodesAndFaults() {
   await confirm("--for 20s");
   await go("overview");
   await chips("h3").first().waitFor();
-  await see("its agent stopped responding");
+  // The node is Down only for seconds, so another tab watches its volume.
+  const [volumes] = await Promise.all([page.waitForEvent("popup"), page.evaluate(() => void window.open("#/volumes"))]);
+  const lostVolume = volumes.locator("tr", { hasText: "files_data" }).getByText("h3 is Down");
+  await Promise.all([see("its agent stopped responding"), lostVolume.waitFor({ timeout: 90_000 })]);
+  await volumes.close();
   await chips("h3").first().waitFor({ state: "detached" });
   await audit("node-down");
   await visit("events/incidents", /h3 → h\d/);
@@ -418,4 +437,4 @@ async function rights() {
   assert.doesNotMatch(await ask("rctl", "ps", "api"), /api\.9/);
 }
 
-await run(applyAndViews, nodeCpu, phoneMenu, dataWarning, failuresAndShells, updates, nodesAndFaults, jobsContainersAndRemoval, autoscaling, markupAndFloods, outage, stackUsers, rights);
+await run(applyAndViews, volumeSizesAndSnapshots, nodeCpu, phoneMenu, dataWarning, failuresAndShells, updates, nodesAndFaults, jobsContainersAndRemoval, autoscaling, markupAndFloods, outage, stackUsers, rights);

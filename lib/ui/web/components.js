@@ -1,7 +1,7 @@
 // The elements that several views use.
 
 import { html, nothing } from "./vendor/lit-html.js";
-import { relative } from "./format.js";
+import { bytes, relative } from "./format.js";
 import { byName, changed, isCanary, replicaOf, retain, state, titleOf } from "./store.js";
 
 /** How many rows a table shows at first, and adds for each click. */
@@ -27,6 +27,9 @@ export const badge = ([tone, word]) => sortable(`${WORST_FIRST.indexOf(tone)} ${
 
 /** @param {string} time */
 export const age = (time) => sortable(Date.parse(time), html`<time datetime=${time} title=${new Date(time).toLocaleString()}>${relative(time)}</time>`);
+
+/** @param {number} count Bytes. */
+export const size = (count) => sortable(count, html`${bytes(count)}`);
 
 /** @param {string} path @param {string} text */
 export const link = (path, text) => sortable(text, html`<a href="#/${path}">${text}</a>`);

@@ -28,7 +28,7 @@ const VIEWS = {
     return ([name]) => (name ? node(name) : nodes());
   },
   events: async () => (await import("./views/events.js")).events,
-  volumes: async () => (await import("./views/resources.js")).volumes,
+  volumes: async () => (await import("./views/volumes.js")).volumes,
   networks: async () => (await import("./views/resources.js")).networks,
   images: async () => (await import("./views/resources.js")).images,
   faults: async () => (await import("./views/faults.js")).faults,

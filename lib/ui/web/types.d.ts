@@ -91,7 +91,8 @@ interface LogLine { at: string; replica: string; text: string }
 interface Volume {
   copy_reason: string | null; copied: string | null;
   name: string; nodes: string[]; unknown_on: string[]; services: string[]; created: string | null;
-  as_sent: boolean; moving_to: string | null; copy_of: string | null; copy_role: string | null;
+  as_sent: boolean; moving_to: string | null; copy_of: string | null; copy_role: string | null; snapshot: boolean;
 }
+interface VolumeSizes { measured: string; bytes: Record<string, number> }
 interface Network { name: string; subnet: string; internal: boolean; used: number; addresses: number; services: Record<string, unknown> }
 interface StoredImage { id: string; names: string[]; node: string; size: number }

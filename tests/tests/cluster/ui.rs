@@ -23,10 +23,19 @@ fn every_view_and_action_works_in_a_browser() {
     let context = tempfile::tempdir().unwrap();
     fs::write(context.path().join("Dockerfile"), "FROM roster-hello\nVOLUME /var/db\n").unwrap();
     cluster.ok(&["build", "-t", "with-volume", &context.path().to_string_lossy()]);
-    // The page must not list the image that carries this file.
-    let mount = format!("{}:/Dockerfile:ro", context.path().join("Dockerfile").display());
-    let files = format!("name: files\nx-send: true\nservices: {{a: {{image: roster-hello, scale: 0, volumes: ['{mount}']}}}}");
-    cluster.apply(&files);
+    // This leaves an image with sent files, and a volume on h3.
+    cluster.apply(&format!(
+        "name: files
+services:
+  a:
+    image: roster-hello
+    init: true
+    volumes: [{{type: bind, source: '{}', target: /sent, read_only: true, x-send: true}}, 'data:/data']
+    deploy: {{placement: {{constraints: [node.id == h3]}}}}
+volumes: {{data: {{}}}}
+",
+        context.path().display()
+    ));
     cluster.ok(&["rm", "files"]);
     let viewer = directory.path().join("viewer");
     cluster.ok(&["user", "add", "viewer", "--role", "viewer", "--out", &viewer.to_string_lossy()]);
@@ -56,6 +65,7 @@ fn every_view_and_action_works_in_a_browser() {
         json!(servers.last_mut().unwrap().line())
     });
     assert!(passed);
+    cluster.ok(&["volume", "rm", "files_data"]);
     cluster.ok(&["rm", "--volumes", "shop"]);
     cluster.down();
 }
