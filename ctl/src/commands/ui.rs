@@ -28,7 +28,13 @@ pub(super) async fn run(args: Ui, options: &ConnectOptions) -> Result<Outcome, E
     let (context, cluster_name) = (options.context.clone(), options.target()?.context);
     let server = Server::new(
         transport,
-        Options { write: args.write, experiments: args.experiments, context, cluster_name, login: crate::registry::find_login },
+        Options {
+            write: args.write,
+            experiments: args.experiments,
+            context,
+            cluster_name,
+            login: crate::registry::find_login,
+        },
     );
 
     let mut tokens = server.login_tokens();

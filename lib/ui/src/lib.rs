@@ -65,6 +65,7 @@ impl Server {
             .route("/spec", get(reads::spec))
             .route("/choices", get(reads::choices))
             .route("/owners", get(reads::owners))
+            .route("/owner-warnings", get(reads::owner_warnings))
             .route("/revisions", get(reads::revisions))
             .route("/events", get(reads::events))
             .route("/incidents", get(reads::incidents))

@@ -79,6 +79,13 @@ pub(crate) async fn owners(State(app): Shared) -> Result<Json<BTreeMap<String, S
     Ok(Json(roster_client::owners::users_if_several(&app.control()).await?))
 }
 
+/// Why the user should think twice before entering a container of the service.
+pub(crate) async fn owner_warnings(State(app): Shared, Query(filter): Query<Filter>) -> Result<Json<Vec<String>>> {
+    let service = filter.service.ok_or_else(|| Error::invalid("name a service"))?;
+    let request = roster_client::owners::by_targets(vec![service]);
+    Ok(Json(roster_client::owners::warnings(&app.control(), request, None).await?.into_values().collect()))
+}
+
 pub(crate) async fn revisions(State(app): Shared, Query(filter): Query<Filter>) -> Result<Json<Vec<RevisionInfo>>> {
     let request = wire::RevisionsRequest { stack: filter.stack.unwrap_or_default() };
     let mut revisions: Vec<Revision> = all(app.control().revisions(request).await?.into_inner().revisions)?;

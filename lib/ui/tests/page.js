@@ -413,6 +413,11 @@ async function stackUsers() {
   await go("stacks");
   await see("ann", "tr:has-text('notes') [data-title=User]");
   await audit("stack-users");
+  await visit("replicas/shop/web.1/shell", /stack shop was last applied by \w+, and never by you/);
+  assert.deepEqual(await page.locator(".buttons.start button").allInnerTexts(), ["Continue anyway"]);
+  await click("Continue anyway");
+  await click("Open a shell");
+  await see("built-in shell");
   await ask("rctl", "rm", "notes");
 }
 

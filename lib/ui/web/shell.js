@@ -2,13 +2,15 @@
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { messageOf, socket } from "./api.js";
-import { note } from "./components.js";
-import { changed, hasEnded, mayWrite, replicaOf, retain } from "./store.js";
+import { loaded, note } from "./components.js";
+import { changed, hasEnded, mayWrite, replicaOf, resource, retain, serviceOf } from "./store.js";
 
 class Shell {
   element = Object.assign(document.createElement("div"), { className: "terminal-box" });
   status = "";
   isOpen = false;
+  /** The user has seen that the container is someone else's, and has chosen to continue. */
+  isConfirmed = false;
   close = () => {};
 
   /** @param {Task} task @param {boolean} tools */
@@ -64,12 +66,19 @@ export function shell(task, failed) {
       });
     return html`<button ?disabled=${shell.isOpen} @click=${open}>${label}</button>`;
   };
+  const buttons = html`
+    ${task.state === "Running" ? [button("Open a shell", task, false), button("With the host's tools", task, true)] : nothing}
+    ${failed ? button("In the failed container", failed, true) : nothing}
+    <span class="note" role="status">${shell.isOpen ? "Shift+Tab leaves the terminal. Leaving this view ends the shell." : shell.status}</span>`;
+  const confirm = () => {
+    shell.isConfirmed = true;
+    changed();
+  };
+  const controls = (/** @type {string[]} */ warnings) => html`
+    ${warnings.map((warning) => html`<p class="warning">Warning: ${warning}.</p>`)}
+    <div class="buttons start">${warnings.length && !shell.isConfirmed ? html`<button @click=${confirm}>Continue anyway</button>` : buttons}</div>`;
   return html`
     <link rel="stylesheet" href="/vendor/xterm.css" />
-    <div class="buttons start">
-      ${task.state === "Running" ? [button("Open a shell", task, false), button("With the host's tools", task, true)] : nothing}
-      ${failed ? button("In the failed container", failed, true) : nothing}
-      <span class="note" role="status">${shell.isOpen ? "Shift+Tab leaves the terminal. Leaving this view ends the shell." : shell.status}</span>
-    </div>
+    ${loaded(resource("owner-warnings", { service: serviceOf(task) }), controls)}
     ${shell.element}`;
 }

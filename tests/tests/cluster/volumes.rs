@@ -91,7 +91,10 @@ fn an_export_is_restored_only_into_a_stopped_service_and_the_old_files_are_kept(
 fn data_stays_until_the_user_removes_it() {
     let mut cluster = Cluster::start();
     let plan = cluster.rctl(&["plan", &cluster.spec(&spec("")).to_string_lossy()]);
-    assert!(plan.stdout.contains("volume shop_data will be created on vm1, so the replica will stay there\n"), "{plan:?}");
+    assert!(
+        plan.stdout.contains("volume shop_data will be created on vm1, so the replica will stay there\n"),
+        "{plan:?}"
+    );
     cluster.apply(&spec(""));
 
     // The data survives an update, a killed agent and the removal of the stack.

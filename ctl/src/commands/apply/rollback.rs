@@ -92,7 +92,8 @@ async fn may_have_migrated(client: &Client, plan: &StackPlan) -> bool {
     };
     for service in plan.services.iter().filter(starts_replicas) {
         let Some(view) = views.iter().find(|view| view.id == service.service) else { continue };
-        let has_data = plan.volumes_to_snapshot().any(|(name, _)| service.volumes.iter().any(|pin| pin.volume == *name));
+        let has_data =
+            plan.volumes_to_snapshot().any(|(name, _)| service.volumes.iter().any(|pin| pin.volume == *name));
         let may_run_once = view.spec.is_job() || view.spec.restart.condition != RestartCondition::Always;
         if has_data || may_run_once || view.converged {
             return true;
