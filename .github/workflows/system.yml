@@ -1,6 +1,7 @@
 name: System tests
 
-# Never add pull_request: these tests run as root on a self-hosted runner. See "Workflows" in CONTRIBUTING.md.
+# Never add pull_request: these tests run as root on a self-hosted runner. See "Workflows" in
+# docs/contributing/test-suites.md.
 on:
   push:
     branches: [main]

@@ -62,6 +62,12 @@ fn everything_is_put_in_its_place_and_taken_away_again() {
     for page in files(&repository().join("docs")).keys() {
         assert!(installed.contains_key(&format!("usr/local/share/doc/roster/docs/{page}")), "{page} is missing");
     }
+    for page in installed.keys().filter(|path| path.ends_with(".md")) {
+        let text = fs::read_to_string(dir.path().join(page)).expect("it is there");
+        let mut targets = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+        let source_link = targets.find(|target| target.ends_with(".rs") && !target.contains("://"));
+        assert_eq!(source_link, None, "{page} links to the source");
+    }
     assert_eq!(installed.get("usr/local/share/doc/roster/examples/hello-image"), Some(&0o755), "{installed:#?}");
     assert_eq!(installed.get("etc/needrestart/conf.d/roster.conf"), Some(&0o644), "{installed:#?}");
     let example = fs::read_to_string(dir.path().join("usr/local/share/doc/roster/examples/hello.yaml"));
