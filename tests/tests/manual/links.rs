@@ -14,15 +14,24 @@ struct Page {
     anchors: BTreeSet<String>,
     /// The targets of its links and images, except URLs.
     links: Vec<String>,
+    /// The links to Rust files whose text is code, such as `Apply::run`: that name, and the target.
+    item_links: Vec<(String, String)>,
 }
 
 impl Page {
     fn read(path: &Path) -> Self {
         let mut page = Self::default();
         let mut heading = String::new();
-        for event in Parser::new_ext(&fs::read_to_string(path).unwrap(), Options::ENABLE_TABLES) {
+        let markdown = fs::read_to_string(path).unwrap();
+        let mut events = Parser::new_ext(&markdown, Options::ENABLE_TABLES).peekable();
+        while let Some(event) = events.next() {
             match event {
                 Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) if !dest_url.contains("://") => {
+                    if let Some(Event::Code(name)) = events.peek()
+                        && dest_url.ends_with(".rs")
+                    {
+                        page.item_links.push((name.to_string(), dest_url.to_string()));
+                    }
                     page.links.push(dest_url.into_string());
                 }
                 Event::Start(Tag::Heading { .. }) => heading.clear(),
@@ -72,6 +81,45 @@ fn every_link_and_anchor_resolves() {
     };
     let broken: Vec<_> = links.into_iter().filter(|(path, link)| !resolves(path, link)).collect();
     assert!(broken.is_empty(), "broken links: {broken:#?}");
+}
+
+/// Whether the Rust source defines a function, type or constant of this name. For `Type::name`, it must also name the
+/// type in the header of an `impl` block.
+fn defines(source: &str, item: &str) -> bool {
+    let (owner, name) = item.rsplit_once("::").map_or((None, item), |(owner, name)| (Some(owner), name));
+    let (mut has_name, mut has_owner) = (false, owner.is_none());
+    for line in source.lines().filter(|line| !line.trim_start().starts_with("//")) {
+        let words: Vec<_> = line.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
+        has_name |=
+            words.windows(2).any(|pair| matches!(pair[0], "fn" | "struct" | "enum" | "const") && pair[1] == name);
+        has_owner |= words[0] == "impl" && owner.is_some_and(|owner| words.contains(&owner));
+    }
+    has_name && has_owner
+}
+
+#[test]
+fn only_a_definition_satisfies_a_link_to_an_item() {
+    let source = "// fn old\nimpl<'a> Apply<'a> {\n    pub async fn run<O>(self) { called() }\n}\n";
+    assert!(defines(source, "run") && defines(source, "Apply::run"));
+    for item in ["old", "called", "ru", "Plan::run", "Apply::called"] {
+        assert!(!defines(source, item), "{item}");
+    }
+}
+
+#[test]
+fn every_linked_item_is_defined_in_its_file() {
+    let mut count = 0;
+    let mut missing = Vec::new();
+    for (path, page) in pages() {
+        for (item, link) in page.item_links {
+            count += 1;
+            if !fs::read_to_string(path.with_file_name(&link)).is_ok_and(|source| defines(&source, &item)) {
+                missing.push(format!("{}: {link} does not define {item}", path.display()));
+            }
+        }
+    }
+    assert!(count > 20, "only {count} links to items were found");
+    assert!(missing.is_empty(), "update these links: {missing:#?}");
 }
 
 #[test]
