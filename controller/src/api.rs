@@ -35,6 +35,7 @@ mod placement;
 pub(crate) mod plain;
 mod plans;
 mod put_service;
+mod refusals;
 mod rollouts;
 pub mod validate;
 pub(crate) mod version_gate;
@@ -149,6 +150,7 @@ impl Control for Api {
 
     async fn plan(&self, request: Request<wire::PlanRequest>) -> Reply<wire::PlanResponse> {
         let state = read(&self.cluster, &request).await?;
+        let caller = requester(&request)?.name();
         let (metadata, extensions, request) = request.into_parts();
         let (is_file, is_rollback) = (request.stack.is_some(), request.earlier.is_some());
         let is_trusted = !files::is_viewer(&extensions);
@@ -179,7 +181,8 @@ impl Control for Api {
         if is_file || is_rollback {
             add_apply_rules(&mut found, &state, is_rollback);
         }
-        let mut response = self.plan_of(Arc::clone(&state), stack, request.prune, found, request.choices).await?;
+        let mut response =
+            self.plan_of(Arc::clone(&state), stack, request.prune, found, request.choices, caller).await?;
         if let Some(plan) = &mut response.plan {
             volumes::anonymous::warn_of_earlier_data(&self.broker, &state, plan).await;
         }
@@ -215,8 +218,8 @@ impl Control for Api {
         found.project = owners::checked_project(&state, request.project)?;
         let command = Command::PutStack { stack: stack.clone(), prune, base, record, found: Box::new(found.clone()) };
         // Run both concurrently, so that the rollout does not wait for the plan that describes it.
-        let plan = self.plan_of(state, stack, prune, found, false);
-        let (plan, changed) = tokio::join!(plan, self.cluster.change_for(requester, command));
+        let plan = self.plan_of(state, stack, prune, found, false, requester.name());
+        let (plan, changed) = tokio::join!(plan, refusals::propose(&self.cluster, requester, command));
         let changed = changed?;
         Ok(Response::new(wire::ApplyResponse { version: changed.version.0, plan: plan?.plan }))
     }
@@ -418,7 +421,12 @@ impl Control for Api {
     }
 
     async fn load_image(&self, request: Request<Streaming<wire::LoadImageRequest>>) -> Reply<wire::LoadImageResponse> {
-        let loaded = images::load(&self.cluster, &self.broker, request.into_inner()).await?;
+        let requester = requester(&request)?;
+        let mut loaded = images::load(&self.cluster, &self.broker, request.into_inner()).await?;
+        // The client cannot ask first, because only the nodes read the archive's tags.
+        let tags = images::creators::tags_of(&loaded.images);
+        loaded.problems.extend(images::creators::moved(&self.cluster.read(), &requester.name(), &tags));
+        images::creators::record(&self.cluster, &requester, tags, false).await;
         images::architectures::note_new_image(&self.cluster, &self.broker).await;
         Ok(Response::new(wire::LoadImageResponse { images: loaded.images, problems: loaded.problems }))
     }
@@ -450,16 +458,19 @@ impl Control for Api {
     }
 
     async fn list_images(&self, request: Request<wire::ListImagesRequest>) -> Reply<wire::ListImagesResponse> {
-        let nodes = images::nodes(&self.cluster.read(), &request.into_inner().nodes)?;
-        let images = images::list(&self.broker, &nodes).await?;
+        let (state, access) = (self.cluster.read(), access_of(request.extensions()));
+        let nodes = images::nodes(&state, &request.into_inner().nodes)?;
+        let mut images = images::list(&self.broker, &nodes).await?;
+        images::creators::add(&state, access, &mut images);
         Ok(Response::new(wire::ListImagesResponse { images }))
     }
 
     async fn remove_image(&self, request: Request<wire::RemoveImageRequest>) -> Reply<wire::RemoveImageResponse> {
+        let caller = requester(&request)?.name();
         let wire::RemoveImageRequest { reference, nodes } = request.into_inner();
         let state = self.cluster.read();
         let nodes = images::nodes(&state, &nodes)?;
-        let nodes = images::remove::remove(&state, &self.broker, &nodes, reference).await?;
+        let nodes = images::remove::remove(&state, &self.broker, &nodes, reference, &caller).await?;
         Ok(Response::new(wire::RemoveImageResponse { nodes }))
     }
 
@@ -509,7 +520,7 @@ impl Api {
     }
 
     async fn change(&self, requester: Requester, command: Command) -> Reply<wire::ChangeResponse> {
-        let changed = self.cluster.change_for(requester, command).await?;
+        let changed = refusals::propose(&self.cluster, requester, command).await?;
         Ok(Response::new(wire::ChangeResponse { version: changed.version.0 }))
     }
 }

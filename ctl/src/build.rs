@@ -108,12 +108,21 @@ fn unused<'r>(recipe: &'r BuildSpec, file: &roster_dockerfile::Dockerfile) -> Ve
     recipe.args.keys().map(String::as_str).filter(|name| !known.contains(name) && !is_usual(name)).collect()
 }
 
+/// The builds of a project run on the same node, which has their cache.
+#[derive(Clone, Copy, Debug)]
+pub enum Project<'a> {
+    /// The image is for a service of this stack.
+    Stack(&'a str),
+    /// The image's name, or the location of its sources.
+    Image(&'a str),
+}
+
 /// `node`: the build node's name; if empty, the node that built this project before.
 pub async fn build(
     client: &mut BuildsClient<Transport>,
     recipe: &BuildSpec,
     node: &str,
-    project: &str,
+    project: Project<'_>,
     logins: &GivenLogins,
     screen: &mut Screen,
 ) -> Result<Built, Error> {
@@ -136,7 +145,7 @@ async fn attempt(
     client: &mut BuildsClient<Transport>,
     recipe: &BuildSpec,
     node: &str,
-    project: &str,
+    project: Project<'_>,
     logins: &GivenLogins,
     screen: &mut Screen,
     lost: &mut Option<String>,
@@ -186,8 +195,14 @@ async fn attempt(
         surroundings: surroundings(recipe),
     };
     let (requests, mut queue) = mpsc::channel(QUEUE);
-    let begin =
-        wire::BuildBegin { node: node.to_owned(), project: project.to_owned(), order: Some(order), on_demand: true };
+    let (Project::Stack(name) | Project::Image(name)) = project;
+    let begin = wire::BuildBegin {
+        node: node.to_owned(),
+        project: name.to_owned(),
+        order: Some(order),
+        on_demand: true,
+        is_for_service: matches!(project, Project::Stack(_)),
+    };
     // Cannot block or fail: the queue is empty and still open.
     _ = requests.send(request(build_request::Part::Begin(begin))).await;
     let queue = futures::stream::poll_fn(move |context| queue.poll_recv(context));
@@ -226,7 +241,7 @@ async fn attempt(
                     Event::Question(question) => supply.answer(question, logins, screen),
                     Event::Failed(failure) => {
                         let reason = supply.known();
-                        return Err(reason.unwrap_or_else(|| Error::Refused(progress.failure(&failure, &text, &name))));
+                        return Err(reason.unwrap_or_else(|| Error::Refused(progress.failure(&failure, &text, name))));
                     }
                     Event::Result(result) => image = result.image,
                     Event::Begun(_) | Event::Output(_) | Event::Ended(_) => {}

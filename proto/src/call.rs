@@ -56,3 +56,6 @@ pub fn short_id(id: &str) -> &str {
 
 /// Maximum length of a request ID.
 pub const MAX_REQUEST_ID: usize = 64;
+
+/// On a refusal: the name of the user whose container, volume or stack is in the way.
+pub const OTHER_USER: &str = "roster-other-user";

@@ -344,6 +344,7 @@ impl Image {
             size: self.size,
             created: self.config.created().clone(),
             labels: labels.map(BTreeMap::from_iter).unwrap_or_default(),
+            creators: BTreeMap::new(),
         }
     }
 }

@@ -357,7 +357,8 @@ impl MemoryServices {
     fn add(&self, name: String, size: u64) -> Vec<ImageInfo> {
         let node = roster_model::id::NodeId::new("memory").expect("a constant name");
         let (id, labels) = (format!("sha256:{name}"), BTreeMap::new());
-        let image = ImageInfo { node, id, names: vec![name], size, created: None, labels };
+        let image =
+            ImageInfo { node, id, names: vec![name], size, created: None, labels, creators: Default::default() };
         self.images.lock().expect("no panic under this lock").push(image.clone());
         vec![image]
     }

@@ -148,6 +148,9 @@ pub const METRICS: u32 = 9;
 /// The version that added `x-balance`, `x-route` and certificates.
 pub const PROXY: u32 = 9;
 
+/// The version that added the creators of plain containers, volumes and image tags.
+pub const CREATORS: u32 = 9;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {

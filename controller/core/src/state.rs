@@ -27,6 +27,7 @@ mod lost_changes;
 mod machine;
 mod missed_tags;
 mod networks;
+mod owners;
 mod ports;
 pub mod preparation;
 mod replacements;
@@ -84,12 +85,13 @@ pub use self::{
     limits::{
         EVENT_PACKS_KEPT, EVENTS_KEPT, HISTORY, INCIDENTS_KEPT, MAX_AUTHORITIES, MAX_CONTAINERS, MAX_CONTROLLERS,
         MAX_FAULTS, MAX_FILES, MAX_FILES_BYTES, MAX_LABEL_NAME, MAX_LABEL_VALUE, MAX_MISSED, MAX_NODE_LABELS,
-        MAX_NODES, MAX_REPLICAS, MAX_REVISIONS, MAX_REVISIONS_BYTES, MAX_REVOKED, MAX_SERVICES, MAX_TOKENS,
+        MAX_NODES, MAX_REPLICAS, MAX_REVISIONS, MAX_REVISIONS_BYTES, MAX_REVOKED, MAX_SERVICES, MAX_TAGS, MAX_TOKENS,
         MAX_TOTAL_REPLICAS, MAX_TOTAL_ROUTES, MAX_USERS, MAX_VOLUMES,
     },
     lost_changes::LostChanges,
     missed_tags::{MAX_TAGS_PER_NODE, MissedTags, MissedTagsChange},
     networks::Network,
+    owners::{Owner, TagRecord, creator_name},
     ports::AUTOMATIC_PORTS,
     replacements::BROKEN_AFTER,
     requests::{MAX_REQUEST_ID, REQUESTS_KEPT},
@@ -134,6 +136,8 @@ pub struct ClusterState {
     pub volume_copies: OrdMap<VolumeName, Arc<VolumeCopy>>,
     pub lost_changes: LostChanges,
     pub missed_tags: OrdMap<NodeId, MissedTags>,
+    /// Who has set image tags, by the tag's familiar form. Read it through [`ClusterState::tag_creator`].
+    pub tags: OrdMap<String, Arc<TagRecord>>,
     /// Secrets and configs.
     pub files: OrdMap<FileId, Arc<StoredFile>>,
     pub site_certificates: SiteCertificates,

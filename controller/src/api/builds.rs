@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     dispatch::broker::{Answer, AskError, AskErrors, Part, Upload},
-    forward::Origin,
+    forward::requester,
 };
 
 /// Timeout for the caller's first message, which says what to build.
@@ -41,7 +41,7 @@ impl Builds for Api {
     type BuildStream = ReplyStream<wire::BuildResponse>;
 
     async fn build(&self, request: Request<Streaming<wire::BuildRequest>>) -> Answered<Self::BuildStream> {
-        let caller = request.extensions().get::<Origin>().map_or_else(String::new, |origin| origin.caller.clone());
+        let requester = requester(&request)?;
         let mut input = request.into_inner();
         let first = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, input.message()).await.map_err(|_| {
             Status::deadline_exceeded("timed out waiting for the first message: it must say what to build")
@@ -54,8 +54,9 @@ impl Builds for Api {
         let nodes = candidates(&state, &begin.node, &begin.project, &order.platform, &order.names)?;
         let (answer, upload) = self.begin_build(&nodes, &order).await?;
         let node = answer.node().clone();
-        tracing::info!(%caller, %node, names = ?order.names, "building an image");
+        tracing::info!(caller = %requester.name(), %node, names = ?order.names, "building an image");
         let (cluster, broker, reach) = (self.cluster.clone(), self.broker.clone(), Reach::of(begin.on_demand));
+        let is_for_service = begin.is_for_service;
         Ok(self.stream(|replies| async move {
             if replies.send(Ok(reply(Reply::Node(node.to_string())))).await.is_err() {
                 return Ok(());
@@ -78,6 +79,8 @@ impl Builds for Api {
                 base: &result.base,
                 refused: Vec::new(),
             };
+            let tags = images::creators::tags(&order.names, &result.image);
+            images::creators::record(&cluster, &requester, tags, is_for_service).await;
             let kind = share::kind(&state, node.as_str());
             let Shared { images, problems } = sharing.one(&kind, &result.image, order.names, Vec::new()).await;
             images::architectures::note_new_image(&cluster, &broker).await;

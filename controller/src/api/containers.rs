@@ -27,7 +27,7 @@ use super::{
     Api, Reply, ReplyStream,
     filter::Selection,
     images::share::Shared,
-    kept, plain, read,
+    kept, plain, read, refusals,
     version_gate::{CONTAINERS, all_know},
 };
 use crate::{cluster::Requester, forward::requester};
@@ -82,7 +82,8 @@ impl Containers for Api {
     }
 
     async fn commit(&self, request: Request<wire::CommitRequest>) -> Reply<wire::CommitResponse> {
-        let Shared { images, problems } = commit::commit(self, request.into_inner()).await?;
+        let requester = requester(&request)?;
+        let Shared { images, problems } = commit::commit(self, &requester, request.into_inner()).await?;
         Ok(Response::new(wire::CommitResponse { images, problems }))
     }
 
@@ -141,7 +142,7 @@ impl Containers for Api {
         plain::all_know_plain(&self.cluster.read())?;
         let (container, command, warnings) =
             plain::creation(self, request.into_inner(), requester.request_id.as_deref()).await?;
-        let changed = self.cluster.change_for(requester, command).await?;
+        let changed = refusals::propose(&self.cluster, requester, command).await?;
         // For a repeated request, the scheduler may have chosen another node this time.
         let stored = self.cluster.read().services.get(&container.id.service()).and_then(|it| it.container.clone());
         let container = Some(stored.unwrap_or(container).into());

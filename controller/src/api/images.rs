@@ -2,6 +2,7 @@
 //! that users load or build, which a few nodes store for the whole cluster ([`share`]).
 
 pub(crate) mod architectures;
+pub(super) mod creators;
 pub(super) mod gc;
 mod import;
 pub(super) mod remove;

@@ -27,6 +27,7 @@ impl Library for Api {
     type PushStream = ReplyStream<wire::ImagePushed>;
 
     async fn tag(&self, request: Request<wire::TagImageRequest>) -> Reply<wire::TagImageResponse> {
+        let requester = requester(&request)?;
         let wire::TagImageRequest { reference, name } = request.into_inner();
         checked(&name)?;
         let tag = wire::ImageTag { reference, name: name.clone() };
@@ -50,6 +51,8 @@ impl Library for Api {
             }
             (true, true) => Err(AskErrors(absent).into()),
             (true, false) => {
+                let tags = images::creators::tags(std::slice::from_ref(&name), &images[0].id);
+                images::creators::record(&self.cluster, &requester, tags, false).await;
                 let state = self.cluster.read();
                 let images = images.into_iter().map(|image| wire::ImageInfo { names: vec![name.clone()], ..image });
                 let sharing = Sharing {
@@ -70,6 +73,7 @@ impl Library for Api {
         let access = access_of(request.extensions());
         let wire::InspectImageRequest { reference, node } = request.into_inner();
         let (_, mut details) = self.found(&reference, &node).await?;
+        images::creators::add(&self.cluster.read(), access, details.image.as_mut_slice());
         if access == Access::Discover {
             details.config = super::inventory::discover::image_config(&details.config).into();
         }

@@ -138,8 +138,16 @@ pub(super) async fn creation(
         Some(name) => ContainerName::new(name).map_err(invalid_id)?,
         None => default_name(&image, &id)?,
     };
-    let container =
-        Container { id, name, node, image, request: request.request, stop_grace: None, remove_volumes: false };
+    let container = Container {
+        id,
+        name,
+        node,
+        image,
+        request: request.request,
+        stop_grace: None,
+        remove_volumes: false,
+        creator: None,
+    };
     Ok((container.clone(), Command::CreateContainer { container, spec: Box::new(spec), volumes }, warnings))
 }
 

@@ -7,7 +7,7 @@ use std::{
 
 use roster_controller_core::state::{
     ClusterState, Service,
-    command::{Command, ContainerChange, Findings, Refusal},
+    command::{Command, ContainerChange, Findings},
 };
 use roster_controller_planner::{choice_of_slots, choices, dry_run, effects};
 use roster_model::{
@@ -20,7 +20,7 @@ use roster_proto::wire::{self, preview_request::Change};
 use roster_util::task::blocking;
 use tonic::Status;
 
-use super::{Api, filter::Selection, rollouts, validate};
+use super::{Api, filter::Selection, refusals::refused_for, rollouts, validate};
 use crate::status::{invalid_id, malformed, refused};
 
 impl Api {
@@ -32,15 +32,17 @@ impl Api {
         prune: bool,
         found: Findings,
         with_choices: bool,
+        caller: String,
     ) -> Result<wire::PlanResponse, Status> {
         let now = self.cluster.now();
         let planned = blocking(move || {
-            let (plan, after) = dry_run(&state, &stack, prune, found, now)?;
+            let planned = dry_run(&state, &stack, prune, found, Some(&caller), now);
+            let (plan, after) = planned.map_err(|refusal| refused_for(&state, &caller, refusal))?;
             let choices = if with_choices { choice_of_slots(&after, &stack.name) } else { BTreeMap::new() };
-            Ok::<_, Refusal>((plan, choices))
+            Ok::<_, Status>((plan, choices))
         })
         .await;
-        let (plan, choices) = planned.map_err(refused)?;
+        let (plan, choices) = planned?;
         Ok(wire::PlanResponse {
             plan: Some(plan.into()),
             choices: to_wire(choices),

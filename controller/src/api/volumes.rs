@@ -31,6 +31,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{
     Api, Reply, ReplyStream,
     files::is_viewer,
+    refusals,
     validate::validated_volume,
     version_gate::{FEATURES, all_know},
 };
@@ -110,11 +111,14 @@ impl Volumes for Api {
         // A service may have been created while the nodes responded.
         let state = self.cluster.read();
         let users = state.volume_users();
-        unrecorded.iter().chain(&named).try_for_each(|name| view::refuse_used(&state, &users, name, force))?;
+        unrecorded
+            .iter()
+            .chain(&named)
+            .try_for_each(|name| view::refuse_used(&state, &users, name, force, &requester.name()))?;
         let to_remove = Command::BeginRemovingVolumes { volumes: named.clone(), force };
         let mut version = match named.is_empty() {
             true => state.version,
-            false => self.cluster.change_for(requester.without_id(), to_remove).await?.version,
+            false => refusals::propose(&self.cluster, requester.without_id(), to_remove).await?.version,
         };
         if !copies.is_empty() {
             let discard = Command::DiscardCopies { copies: copies.into_iter().collect_set(), expired: false };
@@ -199,14 +203,18 @@ impl Volumes for Api {
         &self,
         request: Request<Streaming<wire::ImportVolumeRequest>>,
     ) -> Reply<wire::ImportVolumeResponse> {
-        files::import(&self.cluster, &self.broker, Mode::Add, request.into_inner()).await.map(Response::new)
+        let requester = requester(&request)?;
+        files::import(&self.cluster, &self.broker, &requester, Mode::Add, request.into_inner()).await.map(Response::new)
     }
 
     async fn replace(
         &self,
         request: Request<Streaming<wire::ImportVolumeRequest>>,
     ) -> Reply<wire::ImportVolumeResponse> {
-        files::import(&self.cluster, &self.broker, Mode::Replace, request.into_inner()).await.map(Response::new)
+        let requester = requester(&request)?;
+        files::import(&self.cluster, &self.broker, &requester, Mode::Replace, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn locate(&self, request: Request<wire::LocateFilesRequest>) -> Reply<wire::LocateFilesResponse> {

@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeMap, env, fs, path::Path};
 
-use roster_client::ConnectOptions;
+use roster_client::{ConnectOptions, owners};
 use roster_compose::build_spec::{self, BuildSpec, Dockerfile, Named};
 use roster_model::spec::{ExtraHost, KernelSettings, NetworkMode, Ulimit, naming, rules};
 
 use super::{
     apply::sources::Sources,
     distribution::{report_distribution, warn_of},
-    project, registry,
+    ownership, project, registry,
     service_builds::{Choices, build_services},
     write_out,
 };
@@ -115,11 +115,20 @@ pub(super) async fn run(args: Build, connect_options: &ConnectOptions) -> Result
         (None, Some(directory)) => directory.display().to_string(),
         (None, None) => recipe.git.clone().unwrap_or_default(),
     };
-    let mut builds = roster_client::builds(connect_options).await?;
+    let transport = roster_client::connected(connect_options).await?;
+    let mut control = roster_client::control_over(transport.clone());
+    ownership::confirm_change(&control, owners::by_images(recipe.names.clone())).await?;
+    let mut builds = roster_client::builds_over(transport);
     let node = args.node.as_deref().unwrap_or_default();
-    let built =
-        build::build(&mut builds, &recipe, node, &project, &GivenLogins::default(), &mut Screen::new(args.quiet))
-            .await?;
+    let built = build::build(
+        &mut builds,
+        &recipe,
+        node,
+        build::Project::Image(&project),
+        &GivenLogins::default(),
+        &mut Screen::new(args.quiet),
+    )
+    .await?;
     if let Some(file) = &args.iidfile {
         fs::write(file, &built.image).map_err(|error| Error::io(format!("cannot write {}", file.display()), error))?;
     }
@@ -132,9 +141,7 @@ pub(super) async fn run(args: Build, connect_options: &ConnectOptions) -> Result
     }
     match args.quiet || recipe.names.is_empty() {
         true => warn_of(&built.problems),
-        false => {
-            report_distribution(&built.on, &built.problems, &mut roster_client::control(connect_options).await?).await?
-        }
+        false => report_distribution(&built.on, &built.problems, &mut control).await?,
     }
     for name in recipe.names.iter().filter(|_| args.push) {
         let pushed = registry::send(name.clone(), args.node.clone(), connect_options).await?;

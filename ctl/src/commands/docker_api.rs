@@ -114,9 +114,25 @@ fn builder(transport: Transport, order: Build) -> BoxFuture<'static, Result<Stri
     let built = async move {
         let Build { recipe, node, logins, output } = order;
         let project = recipe.names.first().cloned().unwrap_or_default();
+        let control = roster_client::control_over(transport.clone());
+        // Docker's clients cannot be asked, so they are warned like scripts.
+        let warnings =
+            roster_client::owners::warnings(&control, roster_client::owners::by_images(recipe.names.clone()), None)
+                .await;
+        for warning in warnings.map_err(|status| status.message().to_owned())?.values() {
+            // The client may have disconnected, which the build notices too.
+            _ = output.send(format!("warning: {warning}\n"));
+        }
         let (mut client, mut screen) = (BuildsClient::new(transport), Screen::forwarding(output));
-        let built =
-            build::build(&mut client, &recipe, node.as_str(), &project, &GivenLogins(logins), &mut screen).await;
+        let built = build::build(
+            &mut client,
+            &recipe,
+            node.as_str(),
+            build::Project::Image(&project),
+            &GivenLogins(logins),
+            &mut screen,
+        )
+        .await;
         built.map(|built| built.image).map_err(|error| anstream::adapter::strip_str(&error.to_string()).to_string())
     };
     built.boxed()

@@ -18,10 +18,7 @@ use super::{fault, node_list::problems_behind, note_if_empty, now, print_listing
 use crate::{
     cli::{Listing, Ps, Services},
     error::{Error, Outcome},
-    render::{
-        self, list, notice, rollout, screen,
-        table::{Table, clean},
-    },
+    render::{self, list, notice, rollout, screen, table::clean},
 };
 
 pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
@@ -38,7 +35,11 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOp
         })
         .await?;
     let mut tasks: Vec<Task> = all(answer.tasks)?;
-    let services = if args.listing.is_for_people() { matching_services(client, filter).await? } else { Vec::new() };
+    let needs_services = args.listing.is_for_people() || tasks.iter().any(|task| task.container.is_some());
+    let services = if needs_services { matching_services(client, filter).await? } else { Vec::new() };
+    let creators =
+        services.iter().filter_map(|view| Some((&view.id, view.container.as_ref()?.creator.as_ref()?))).collect_map();
+    let creator = |task: &Task| creators.get(&task.service).copied();
     let preparations =
         if args.listing.is_for_people() { preparations(client, &services, &mut tasks).await } else { Vec::new() };
     note_if_empty(&args.listing, &tasks, "no tasks; `rctl services` shows how many are wanted");
@@ -49,8 +50,14 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOp
     print_listing(
         &args.listing,
         tasks,
-        |task| TaskView::from(task),
-        |tasks, wide| with_users(list::tasks(tasks, &services, wide, now()), &users),
+        |task| TaskView { creator: creator(task).cloned(), ..TaskView::from(task) },
+        |tasks, wide| {
+            let mut table = list::tasks(tasks, &services, wide, now());
+            if owners::are_several(users.values().chain(creators.values().copied())) {
+                table.insert_users(tasks.iter().map(|task| creator(task).or(users.get(task.service.stack.as_str()))));
+            }
+            table
+        },
     )?;
     if args.listing.is_for_people() {
         anstream::eprint!("{node_problems}");
@@ -119,20 +126,18 @@ pub(super) async fn services(args: Services, client: &mut Client) -> Result<Outc
         &args.listing,
         services,
         |view| ServiceInfo::new(view, false),
-        |services, wide| with_users(list::services(services, wide, now()), &users),
+        |services, wide| {
+            let mut table = list::services(services, wide, now());
+            if owners::are_several(users.values()) {
+                table.insert_users(services.iter().map(|view| users.get(view.id.stack.as_str())));
+            }
+            table
+        },
     )?;
     Ok(Outcome::Done)
 }
 
 /// The users to show, by stack.
 async fn users(listing: &Listing, client: &Client) -> Result<BTreeMap<String, String>, Error> {
-    Ok(if listing.is_for_people() { owners::users_if_several(client).await? } else { BTreeMap::new() })
-}
-
-/// The table's first column must be the stack.
-fn with_users(mut table: Table, users: &BTreeMap<String, String>) -> Table {
-    if !users.is_empty() {
-        table.insert_column("USER", |stack| users.get(stack).map_or("-", String::as_str).into());
-    }
-    table
+    Ok(if listing.is_for_people() { owners::stack_users(client).await? } else { BTreeMap::new() })
 }

@@ -1,4 +1,5 @@
-//! Keeps users from changing the wrong stack by accident: a terminal is asked, and a script is warned.
+//! Keeps users from changing the wrong stack, container, volume or image by accident: a terminal is asked, and a script
+//! is warned.
 
 mod project_id;
 
@@ -6,6 +7,7 @@ use std::collections::BTreeMap;
 
 use roster_client::{Client, owners};
 use roster_compose::Loaded;
+use roster_proto::wire::StackOwnersRequest;
 use roster_util::task::blocking;
 
 use crate::{
@@ -16,18 +18,32 @@ use crate::{
     terminal,
 };
 
-/// Prints the warnings, which are by stack, and asks a terminal once. `project` is the stack of the current project.
+/// Prints the warnings of [`owners::warnings`], and asks a terminal once. `project` is the current project's stack.
 pub(super) fn confirm(warnings: &BTreeMap<String, String>, project: Option<&str>) -> Result<(), Error> {
     warn(warnings, project);
     if warnings.is_empty() || !terminal::is_attended() {
         return Ok(());
     }
-    let stacks = Vec::from_iter(warnings.keys().map(String::as_str)).join(", ");
-    match prompt::is_confirmed(&format!("Continue with {stacks}?")) {
+    let objects = Vec::from_iter(warnings.keys().map(String::as_str)).join(", ");
+    match prompt::is_confirmed(&format!("Continue with {objects}?")) {
         Ok(true) => Ok(()),
         Ok(false) => Err(Error::Usage("nothing was done".to_owned())),
         Err(error) => Err(Error::io("cannot read the answer", error)),
     }
+}
+
+/// Asks before a change to those of the selected objects that belong to other users.
+pub(super) async fn confirm_change(client: &Client, selected: StackOwnersRequest) -> Result<(), Error> {
+    confirm(&owners::warnings(client, selected, None).await?, None)
+}
+
+/// Like [`confirm_change`]. Only warns if the prune goes on to ask its own question.
+pub(super) async fn check_prune(client: &Client, selected: StackOwnersRequest, is_forced: bool) -> Result<(), Error> {
+    if is_forced {
+        return confirm_change(client, selected).await;
+    }
+    warn(&owners::warnings(client, selected, None).await?, None);
+    Ok(())
 }
 
 pub(super) fn warn(warnings: &BTreeMap<String, String>, project: Option<&str>) {
@@ -81,10 +97,15 @@ impl ApplyGuard {
     }
 
     async fn warnings(&self, client: &Client) -> Result<BTreeMap<String, String>, Error> {
-        let warnings = owners::warnings(client, owners::by_stack(&self.stack), Some(&self.project)).await?;
-        if let Some(error) = &self.git_error
-            && !warnings.is_empty()
-        {
+        let warnings = owners::warnings(client, owners::for_apply(&self.stack), Some(&self.project)).await?;
+        if warnings.is_empty() {
+            return Ok(warnings);
+        }
+        if !warnings.contains_key(&self.stack) {
+            let (stack, volumes) = (&self.stack, Vec::from_iter(warnings.into_values()).join(", "));
+            return Ok([(stack.clone(), format!("stack {stack} would get another user's data: {volumes}"))].into());
+        }
+        if let Some(error) = &self.git_error {
             notice::note(&format!("this project is identified by its directory, and not by its Git remote: {error}"));
         }
         Ok(warnings)

@@ -2,11 +2,11 @@
 
 pub(super) mod spec;
 
-use roster_client::{Client, ConnectOptions, Containers, Transport, all, wait};
+use roster_client::{Client, ConnectOptions, Containers, Transport, all, owners, wait};
 use roster_model::{cause::Cause, container::Container, id::ServiceId, report::ServiceView, task::Task};
 use roster_proto::wire::{self, update_container_request::Change};
 
-use super::{Failures, confirm_prune, unknown, write_out};
+use super::{Failures, confirm_prune, ownership, unknown, write_out};
 use crate::{
     cli::{self, Confirm, Rename, Wait},
     error::{Error, Outcome},
@@ -29,6 +29,7 @@ pub(super) async fn run(args: cli::Container, options: &ConnectOptions) -> Resul
             if stopped.is_empty() {
                 return write_out("no stopped containers\n").map(|()| Outcome::Done);
             }
+            ownership::check_prune(&client, owners::by_targets(ids(&stopped)), sure.yes).await?;
             confirm_prune(
                 &Confirm { yes: sure.yes },
                 &format!("This removes {} with all files and logs.", names(&stopped)),
@@ -79,6 +80,10 @@ pub(super) async fn stopped(client: &Client) -> Result<Vec<ServiceView>, Error> 
         None => view.one_off.is_some() && view.finished > 0 && !view.removing,
     });
     Ok(services)
+}
+
+pub(super) fn ids(containers: &[ServiceView]) -> Vec<String> {
+    containers.iter().map(|view| view.id.to_string()).collect()
 }
 
 pub(super) fn names(containers: &[ServiceView]) -> String {

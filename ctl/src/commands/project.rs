@@ -15,16 +15,16 @@ use roster_compose::{
     Loaded, Options,
     outline::{Outline, outline},
 };
-use roster_model::id::ServiceId;
+use roster_model::{id::ServiceId, target_name::TargetName};
 use roster_proto::wire;
 use tonic::Code;
 
 use super::{ownership, plain};
 use crate::{
     cli::{
-        Attach, Command, Commit, Cp, Debug, Diff, Events, Exec, Export, Fault, ImportVolume, Incidents, Kill,
-        KillFault, Kind, Logs, MoveVolume, Network, Pause, Place, PortForward, Ps, RemoveVolumes, Restart,
-        RevertVolume, Rm, Rollout, SnapshotVolume, Squeeze, Start, Stats, Stop, Top, Unpause, Volume,
+        Attach, Command, Commit, Container, Cp, Debug, Diff, Events, Exec, Export, Fault, Image, ImportVolume,
+        Incidents, Kill, KillFault, Kind, Logs, MoveVolume, Network, Pause, Place, PortForward, Ps, RemoveVolumes,
+        Restart, RevertVolume, Rm, Rollout, SnapshotVolume, Squeeze, Start, Stats, Stop, Top, Unpause, Volume,
     },
     error::Error,
     render::notice,
@@ -64,17 +64,21 @@ pub(super) fn compose_options() -> Options {
     Options { environment: Options::process_environment(), ..Options::default() }
 }
 
-/// Adds the default target, and the project's name to ambiguous ones. Asks before a change to what may be the wrong stack.
+/// Adds the default target, and the project's name to ambiguous ones. Asks before it changes what may not be meant.
 pub(super) async fn resolve_targets(command: &mut Command, options: &ConnectOptions) -> Result<(), Error> {
     let mut warnings = BTreeMap::new();
     if !add_default(command, options).await? {
         warnings = qualify(targets(command).0, options).await?;
     }
-    let Some(changed) = changed_stacks(command)? else {
+    let Some(mut changed) = changed_objects(command)? else {
         ownership::warn(&warnings, None);
         return Ok(());
     };
-    for (stack, warning) in owners::warnings(&roster_client::control(options).await?, changed, None).await? {
+    let client = roster_client::control(options).await?;
+    if matches!(command, Command::Rebalance(args) if args.services.is_empty()) {
+        changed.targets.extend(owners::stack_users(&client).await?.into_keys().map(|stack| format!("{stack}/")));
+    }
+    for (stack, warning) in owners::warnings(&client, changed, None).await? {
         warnings.entry(stack).and_modify(|first| *first = format!("{warning}; {first}")).or_insert(warning);
     }
     if warnings.is_empty() {
@@ -83,8 +87,9 @@ pub(super) async fn resolve_targets(command: &mut Command, options: &ConnectOpti
     ownership::confirm(&warnings, current_if_readable().as_ref().map(|project| project.name.as_str()))
 }
 
-/// Selects the stacks that the command changes, enters or removes. An apply has its own [`ownership::ApplyGuard`].
-fn changed_stacks(command: &mut Command) -> Result<Option<wire::StackOwnersRequest>, Error> {
+/// Selects what the command changes, enters or removes. An apply has its own [`ownership::ApplyGuard`], and prunes and
+/// builds ask once they know their objects.
+fn changed_objects(command: &mut Command) -> Result<Option<wire::StackOwnersRequest>, Error> {
     let mut request = wire::StackOwnersRequest::default();
     match command {
         Command::Rollback(args) if !args.dry_run => {
@@ -93,14 +98,30 @@ fn changed_stacks(command: &mut Command) -> Result<Option<wire::StackOwnersReque
         // An image may have the name of a stack.
         Command::Run(args) if !args.build => {
             request.services.push(args.service.clone());
-            request.volumes = plain::spec::volume_names(&args.settings)?;
+            request.volumes = plain::spec::writable_volumes(&args.settings)?;
         }
         Command::Create(args) => {
-            request.volumes = plain::spec::volume_names(&args.settings)?;
+            request.volumes = plain::spec::writable_volumes(&args.settings)?;
             if request.volumes.is_empty() {
                 return Ok(None);
             }
         }
+        Command::Container(Container::Rm { containers, .. }) => request.containers.clone_from(containers),
+        Command::Rename(args) => request.containers.push(args.container.clone()),
+        Command::Rm(args) => {
+            request.targets.clone_from(&args.targets);
+            if args.volumes {
+                request.removed_stacks.extend(args.targets.iter().map(|name| TargetName::stack(name).to_owned()));
+            }
+        }
+        Command::Commit(args) => {
+            request.targets.push(args.target.clone());
+            request.images.extend(args.image.clone());
+        }
+        Command::Image(Image::Rm { references, .. }) => request.images.clone_from(references),
+        Command::Image(
+            Image::Tag { name, .. } | Image::Import { name: Some(name), .. } | Image::Pull { reference: name, .. },
+        ) => request.images.push(name.clone()),
         Command::Volume(
             Volume::Rm(RemoveVolumes { names, .. })
             | Volume::Revert(RevertVolume { names, .. })

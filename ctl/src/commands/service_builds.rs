@@ -8,8 +8,9 @@ use roster_compose::{
     build_spec::{self, Named},
 };
 use roster_model::{architecture::normalize, id::ServiceName, spec::StackSpec};
+use roster_proto::wire::StackOwnersRequest;
 
-use super::{distribution::warn_of, plain};
+use super::{distribution::warn_of, ownership, plain};
 use crate::{
     build::{self, Screen},
     error::Error,
@@ -65,7 +66,13 @@ pub(super) async fn build_services(
     if builds.is_empty() {
         return Ok(());
     }
-    let mut client = roster_client::builds(connect_options).await?;
+    let transport = roster_client::connected(connect_options).await?;
+    if !choices.unnamed {
+        let service_images = builds.values().flat_map(|recipe| recipe.names.clone()).collect();
+        let selected = StackOwnersRequest { service_images, ..Default::default() };
+        ownership::confirm_change(&roster_client::control_over(transport.clone()), selected).await?;
+    }
+    let mut client = roster_client::builds_over(transport);
     let refused = |_| Error::Refused("the builds of the services depend on each other in a cycle".to_owned());
     let mut images: BTreeMap<&ServiceName, String> = BTreeMap::new();
     for service in build_spec::in_order(builds).map_err(refused)? {
@@ -94,7 +101,7 @@ pub(super) async fn build_services(
             &mut client,
             &recipe,
             &choices.node,
-            stack.name.as_str(),
+            build::Project::Stack(stack.name.as_str()),
             &GivenLogins::default(),
             &mut screen,
         )

@@ -1,11 +1,11 @@
 //! `system df` and `system prune`.
 
-use roster_client::{ConnectOptions, Transport, all};
+use roster_client::{ConnectOptions, Transport, all, owners};
 use roster_model::report::{ImageInfo, NetworkInfo, ServiceView, VolumeView};
 use roster_proto::wire;
 use roster_views::usage::DiskUsage;
 
-use super::{confirm_prune, image::library, plain, print, volume, write_out};
+use super::{confirm_prune, image::library, ownership, plain, print, volume, write_out};
 use crate::{
     cli::{Confirm, System},
     error::{Error, Outcome},
@@ -21,7 +21,8 @@ pub(super) async fn run(args: System, options: &ConnectOptions) -> Result<Outcom
         }
         System::Prune { all, volumes, sure } => (all, volumes, Confirm { yes: sure.yes }),
     };
-    let stopped = plain::stopped(&roster_client::control_over(transport.clone())).await?;
+    let control = roster_client::control_over(transport.clone());
+    let stopped = plain::stopped(&control).await?;
     let question = format!(
         "This removes unused networks{}, {}, and {}.",
         if with_volumes { " and anonymous volumes" } else { "" },
@@ -32,9 +33,11 @@ pub(super) async fn run(args: System, options: &ConnectOptions) -> Result<Outcom
             format!("the stopped containers {}", plain::names(&stopped))
         },
     );
+    let mut selected = owners::by_targets(plain::ids(&stopped));
     if all_images {
-        library::warn_of_local_images(&[], options).await?;
+        selected.images = library::warn_of_local_images(&[], options).await?;
     }
+    ownership::check_prune(&control, selected, sure.yes).await?;
     confirm_prune(&sure, &question)?;
     plain::prune(&transport, &stopped).await?;
     prune_networks(&transport).await?;

@@ -19,7 +19,7 @@ use roster_views::volume::VolumeDocument;
 use super::{
     confirm_prune,
     containers::files,
-    now, print_listing, print_shaped, unknown,
+    now, ownership, print_listing, print_shaped, unknown,
     upload::{open, pieces},
     write_out,
 };
@@ -61,7 +61,7 @@ pub(super) async fn run(args: Volume, connect_options: &ConnectOptions) -> Resul
                 revert::note_completed_jobs(&mut client, connect_options, names).await?;
             }
         }
-        Volume::Prune { all, sure } => prune(&mut client, all, &sure).await?,
+        Volume::Prune { all, sure } => prune(&mut client, all, &sure, connect_options).await?,
         Volume::Export(ExportVolume { name, output, node }) => {
             let output = files::output(output)?;
             warn_of_running_users(&mut client, connect_options, &name).await?;
@@ -85,7 +85,7 @@ pub(super) async fn listed(client: &mut Volumes, names: Vec<String>, measure: bo
     Ok(all(client.list(wire::ListVolumesRequest { names, measure, spares_data: true }).await?.into_inner().volumes)?)
 }
 
-async fn prune(client: &mut Volumes, all: bool, sure: &Confirm) -> Result<(), Error> {
+async fn prune(client: &mut Volumes, all: bool, sure: &Confirm, options: &ConnectOptions) -> Result<(), Error> {
     let mut unused = listed(client, Vec::new(), false).await?;
     unused.retain(|volume| {
         volume.is_prunable(all) || all && volume.services.is_empty() && volume.may_have_project_data()
@@ -96,6 +96,8 @@ async fn prune(client: &mut Volumes, all: bool, sure: &Confirm) -> Result<(), Er
     if unused.is_empty() {
         return write_out("no unused volumes\n");
     }
+    let selected = wire::StackOwnersRequest { volumes: names(&unused), ..Default::default() };
+    ownership::check_prune(&roster_client::control(options).await?, selected, sure.yes).await?;
     confirm_prune(sure, &format!("This removes {} with all data.", names(&unused).join(", ")))?;
     // A container may have run while the question was open.
     let unused = without_project_data(client, unused).await?;

@@ -23,10 +23,11 @@ pub fn service(view: &ServiceView, tasks: &[Task], now: Timestamp) -> String {
     let mut out = String::new();
     let (state, _) = list::service_state_at(view, now);
     match &view.container {
-        Some(Container { id, name, node, image, .. }) => {
+        Some(Container { id, name, node, image, creator, .. }) => {
             line(&mut out, "Container", format!("{name} ({id})"));
             line(&mut out, "Node", node);
             line(&mut out, "Created from", image);
+            optional(&mut out, "Created by", creator.as_ref());
             for (network, address) in tasks.iter().filter(|task| task.is_up()).flat_map(|task| &task.addresses) {
                 line(&mut out, "Address", format!("{address} on {network}"));
             }

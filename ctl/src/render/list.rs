@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anstyle::Style;
+use roster_client::owners;
 use roster_model::{
     cause::Cause,
     collect::CollectBTree,
@@ -347,7 +348,9 @@ pub fn images(images: &[ImageInfo], wide: bool, now: Timestamp) -> Table {
         }
     }
     let mut table = Table::new(["NAME", "ID", "SIZE", "CREATED", "NODES"]);
+    let mut creators = Vec::new();
     for ((_, name, id), copies) in rows {
+        creators.push(copies[0].creators.get(name));
         let id = id.strip_prefix("sha256:").unwrap_or(id);
         let created = copies[0].created.as_ref().and_then(|text| text.parse::<jiff::Timestamp>().ok());
         // Reproducible builds set it to 1970 or earlier.
@@ -360,6 +363,9 @@ pub fn images(images: &[ImageInfo], wide: bool, now: Timestamp) -> Table {
             created.map_or_else(|| "-".to_owned(), |at| ago_or_ahead(now, Timestamp(at))).into(),
             (if wide || nodes.len() <= MAX_NODES { nodes.join(",") } else { format!("{} nodes", nodes.len()) }).into(),
         ]);
+    }
+    if owners::are_several(creators.iter().copied().flatten()) {
+        table.insert_users(creators);
     }
     table
 }

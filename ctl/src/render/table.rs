@@ -65,6 +65,15 @@ impl Table {
         }
     }
 
+    /// Adds the column USER before the last one, with one of `users` for each row.
+    pub fn insert_users<'a>(&mut self, users: impl IntoIterator<Item = Option<&'a String>>) {
+        let index = self.header.len() - 1;
+        self.header.insert(index, "USER");
+        for (row, user) in self.rows.iter_mut().zip(users) {
+            row.insert(index, user.map_or("-", String::as_str).into());
+        }
+    }
+
     /// Fits the terminal, if there is one.
     pub fn render(&self) -> String {
         screen::width().map_or_else(|| self.render_wide(), |width| self.fit(width))

@@ -220,6 +220,7 @@ fn services_nodes_images_events() {
         id: "sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef".into(),
         names: vec!["hello:1".into(), "hello:latest".into()],
         size: 1_300_000,
+        creators: Default::default(),
         created: None,
         labels: Default::default(),
     };

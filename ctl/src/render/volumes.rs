@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use roster_client::owners;
 use roster_model::{
     report::VolumeView,
     spec::FileSystem,
@@ -54,6 +55,9 @@ pub fn details(view: &VolumeView, now: Timestamp) -> String {
     line(&mut out, "Used by", joined(&view.services));
     line(&mut out, "Stack", view.stack.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string));
     line(&mut out, "Created", since(now, view.copy.as_ref().map_or(view.created, |copy| copy.since)));
+    if let Some(creator) = &view.creator {
+        line(&mut out, "Created by", creator);
+    }
     if let Some(policy) = view.spec.snapshots {
         line(&mut out, "Snapshots", policy);
     }
@@ -95,6 +99,10 @@ pub fn table(volumes: &[VolumeView], wide: bool, now: Timestamp) -> Table {
             cells.push(joined(&labels).into());
         }
         table.row(cells);
+    }
+    let creators = || volumes.iter().map(|volume| volume.creator.as_ref());
+    if owners::are_several(creators().flatten()) {
+        table.insert_users(creators());
     }
     table
 }

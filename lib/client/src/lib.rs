@@ -95,8 +95,8 @@ pub async fn containers(options: &ConnectOptions) -> Result<(Containers, Client)
     Ok((containers, control_over(transport)))
 }
 
-pub async fn builds(options: &ConnectOptions) -> Result<BuildsClient<Transport>, Error> {
-    Ok(BuildsClient::new(connected(options).await?).max_decoding_message_size(MAX_RESPONSE_BYTES))
+pub fn builds_over(transport: Transport) -> BuildsClient<Transport> {
+    BuildsClient::new(transport).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }
 
 pub async fn library(options: &ConnectOptions) -> Result<LibraryClient<Transport>, Error> {

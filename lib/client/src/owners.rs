@@ -1,9 +1,11 @@
-//! Stack ownership: decides when a user is warned before a change, and when lists show users.
+//! Ownership: decides when a user is warned before a change, and when lists show users.
 
 use std::collections::BTreeMap;
 
 use roster_model::collect::CollectBTree;
-use roster_proto::wire::{StackOwner, StackOwnersRequest};
+use roster_proto::wire::{
+    ForeignObject, ListImagesRequest, StackOwner, StackOwnersRequest, StackOwnersResponse, foreign_object::Kind,
+};
 use tonic::{Code, Status};
 
 use crate::Client;
@@ -16,14 +18,30 @@ pub fn by_stack(stack: &str) -> StackOwnersRequest {
     by_targets(vec![format!("{stack}/")])
 }
 
-/// Why each of the selected stacks may not be the one that the user means, by stack. An apply passes its `project`.
+/// The stack, or the volumes that an apply would take over from a removed stack of that name.
+pub fn for_apply(stack: &str) -> StackOwnersRequest {
+    StackOwnersRequest { removed_stacks: vec![stack.to_owned()], ..by_stack(stack) }
+}
+
+pub fn by_images(images: Vec<String>) -> StackOwnersRequest {
+    StackOwnersRequest { images, ..Default::default() }
+}
+
+/// Why each of the selected objects may not be the one that the user means. The key is a stack's name, or for example
+/// `volume data`. An apply passes its `project`.
 pub async fn warnings(
     client: &Client,
     request: StackOwnersRequest,
     project: Option<&str>,
 ) -> Result<BTreeMap<String, String>, Status> {
     let mut warnings = BTreeMap::new();
-    for StackOwner { stack, user, is_foreign, project: earlier } in list(client, request).await? {
+    if request == StackOwnersRequest::default() {
+        return Ok(warnings);
+    }
+    // A controller of an earlier release knows only these fields, and returns all stacks if they are empty.
+    let selects_stacks = [&request.targets, &request.services, &request.volumes].iter().any(|names| !names.is_empty());
+    let StackOwnersResponse { stacks, mut foreign_objects } = list(client, request).await?;
+    for StackOwner { stack, user, is_foreign, project: earlier } in stacks.into_iter().filter(|_| selects_stacks) {
         let warning = match (earlier, project) {
             _ if is_foreign => format!("stack {stack} was last applied by {user}, and never by you"),
             (Some(earlier), Some(project)) if earlier != project => {
@@ -33,23 +51,54 @@ pub async fn warnings(
         };
         warnings.insert(stack, warning);
     }
+    drop_removed_tags(client, &mut foreign_objects).await;
+    for object in foreign_objects {
+        let title = match object.kind() {
+            Kind::Container => format!("container {}", object.name),
+            Kind::Volume => format!("volume {}", object.name),
+            Kind::Image => format!("image {}", object.name),
+            Kind::Unspecified => object.name.clone(),
+        };
+        warnings.insert(title.clone(), format!("{title} was created by {}", object.creator));
+    }
     Ok(warnings)
 }
 
-/// The last user of each stack. Empty unless there are several users.
-pub async fn users_if_several(client: &Client) -> Result<BTreeMap<String, String>, Status> {
-    let owners = list(client, StackOwnersRequest::default()).await?;
-    if owners.iter().all(|owner| owner.user == owners[0].user) {
-        return Ok(BTreeMap::new());
+/// The controller's record of a tag outlives the tag. If a node does not list its images, all tags may still exist.
+async fn drop_removed_tags(client: &Client, objects: &mut Vec<ForeignObject>) {
+    if objects.iter().any(|object| object.kind() == Kind::Image)
+        && let Ok(listed) = client.clone().list_images(ListImagesRequest::default()).await
+    {
+        let exists = |tag: &String| listed.get_ref().images.iter().any(|image| image.creators.contains_key(tag));
+        objects.retain(|object| object.kind() != Kind::Image || exists(&object.name));
     }
+}
+
+/// The last user of each stack.
+pub async fn stack_users(client: &Client) -> Result<BTreeMap<String, String>, Status> {
+    let owners = list(client, StackOwnersRequest::default()).await?.stacks;
     Ok(owners.into_iter().map(|owner| (owner.stack, owner.user)).collect_map())
 }
 
-async fn list(client: &Client, request: StackOwnersRequest) -> Result<Vec<StackOwner>, Status> {
+/// Like [`stack_users`], but empty unless there are several users.
+pub async fn users_if_several(client: &Client) -> Result<BTreeMap<String, String>, Status> {
+    let users = stack_users(client).await?;
+    Ok(if are_several(users.values()) { users } else { BTreeMap::new() })
+}
+
+/// Whether a list of these users' objects shows the users.
+pub fn are_several<'a>(users: impl IntoIterator<Item = &'a String>) -> bool {
+    let mut users = users.into_iter();
+    users.next().is_some_and(|first| users.any(|user| user != first))
+}
+
+async fn list(client: &Client, request: StackOwnersRequest) -> Result<StackOwnersResponse, Status> {
     match client.clone().stack_owners(request).await {
-        Ok(response) => Ok(response.into_inner().stacks),
+        Ok(response) => Ok(response.into_inner()),
         // A controller of an earlier release lacks the method, and may deny unknown ones with `PermissionDenied`.
-        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => Ok(Vec::new()),
+        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
+            Ok(StackOwnersResponse::default())
+        }
         Err(status) => Err(status),
     }
 }

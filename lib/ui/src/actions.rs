@@ -142,11 +142,11 @@ async fn affected(app: &App, change: Change) -> Result<Vec<String>> {
 
 pub(crate) async fn plan(State(app): Shared, Json(action): Json<Action>) -> Result<Json<Plan>> {
     let command = action.command(app.options.context.as_deref());
-    let mut targets = Vec::from_iter(action.replica().cloned());
+    let mut selected = owners::by_targets(Vec::from_iter(action.replica().cloned()));
     let mut plan = match call(&app, action, Purpose::Plan).await? {
         Call::Apply { wanted, prune, file, mut warnings } => {
             let mut plan = request_plan(&mut app.control(), &wanted, prune).await?;
-            targets.push(format!("{}/", plan.stack));
+            selected = owners::for_apply(plan.stack.as_str());
             roster_views::plan::hide_credentials(&mut plan.services);
             if let Some(file) = file {
                 let report = check(&app.transport, &file.stack, &plan, |_| true, Some(&file.directory)).await;
@@ -172,10 +172,8 @@ pub(crate) async fn plan(State(app): Shared, Json(action): Json<Action>) -> Resu
         }
         Call::Kill(_) | Call::BeginFault(..) | Call::EndFault(_) => Plan { command, ..Plan::default() },
     };
-    targets.extend(plan.services.iter().map(|planned| planned.service.clone()));
-    if !targets.is_empty() {
-        plan.warnings.extend(owners::warnings(&app.control(), owners::by_targets(targets), None).await?.into_values());
-    }
+    selected.targets.extend(plan.services.iter().map(|planned| planned.service.clone()));
+    plan.warnings.extend(owners::warnings(&app.control(), selected, None).await?.into_values());
     Ok(Json(plan))
 }
 

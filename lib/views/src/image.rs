@@ -14,6 +14,8 @@ pub struct ImageView {
     pub size: u64,
     pub created: Option<String>,
     pub labels: BTreeMap<String, String>,
+    /// By tag: the user who gave it to the image, if that is known.
+    pub creators: BTreeMap<String, String>,
 }
 
 /// Uses the field names of `docker search`.
@@ -45,6 +47,7 @@ impl From<&ImageInfo> for ImageView {
             size: image.size,
             created: image.created.clone(),
             labels: image.labels.clone(),
+            creators: image.creators.clone(),
         }
     }
 }

@@ -45,6 +45,9 @@ pub struct ServiceInfo {
     pub spec_version: u64,
     pub created: String,
     pub updated_at: String,
+    /// Only for a plain container: the user who created it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub creator: Option<String>,
     /// Only for a scheduled job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runs: Option<RunsView>,
@@ -99,6 +102,7 @@ impl ServiceInfo {
             hold: view.hold.as_ref().map(HoldInfo::from),
             ports: ports(view),
             routes: routes(view),
+            creator: view.container.as_ref().and_then(|container| container.creator.clone()),
             version: view.version.0,
             spec_version: view.spec_version.0,
             created: moment(view.created),

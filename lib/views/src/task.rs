@@ -58,6 +58,9 @@ pub struct TaskView {
     pub replaces: Option<String>,
     /// Whether it is a plain container.
     pub container: bool,
+    /// Only for a plain container in a list: the user who created it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub creator: Option<String>,
 }
 
 impl From<&Task> for TaskView {
@@ -96,6 +99,7 @@ impl From<&Task> for TaskView {
             finished: status.finished.map(moment),
             replaces: task.replaces.as_ref().map(ToString::to_string),
             container: task.container.is_some(),
+            creator: None,
         }
     }
 }

@@ -26,6 +26,8 @@ pub struct VolumeDocument {
     /// The size on each node, if it was measured.
     pub size: BTreeMap<String, u64>,
     pub created: Option<String>,
+    /// The user who created it, or the volume of a copy, if that is known.
+    pub creator: Option<String>,
     /// The node that it is being moved to.
     pub moving_to: Option<String>,
     /// It is a project directory with only the sent files, so its replicas can leave their node.
@@ -60,6 +62,7 @@ impl From<&VolumeView> for VolumeDocument {
             mountpoints: view.here.iter().map(|here| (here.node.to_string(), here.path.clone())).collect_map(),
             size: view.here.iter().filter_map(|here| Some((here.node.to_string(), here.bytes?))).collect_map(),
             created: (view.created.0 != 0).then(|| view.created.to_string()),
+            creator: view.creator.clone(),
             as_sent: view.is_as_sent,
             moving_to: view.moving_to.as_ref().map(ToString::to_string),
             copy_of: view.copy.as_ref().map(|copy| copy.of.to_string()),

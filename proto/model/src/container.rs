@@ -32,4 +32,7 @@ pub struct Container {
     /// Its anonymous volumes are removed with it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub remove_volumes: bool,
+    /// The name of the user who created it, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub creator: Option<String>,
 }

@@ -544,6 +544,9 @@ pub struct VolumeView {
     /// It is a project directory that had only the sent files when its node last reported.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_as_sent: bool,
+    /// The name of the user who created it, or the volume of a copy, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub creator: Option<String>,
 }
 
 /// A copy of a volume, which is never mounted.
@@ -658,6 +661,9 @@ pub struct ImageInfo {
     pub size: u64,
     pub created: Option<String>,
     pub labels: BTreeMap<String, String>,
+    /// By tag: the user who gave it to the image, if that is known. Only the controller knows them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub creators: BTreeMap<String, String>,
 }
 
 /// One line a container wrote.

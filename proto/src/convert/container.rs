@@ -6,8 +6,10 @@ use super::{ConvertError, name};
 use crate::wire;
 
 impl From<Container> for wire::Container {
-    fn from(Container { id, name, node, image, request, stop_grace: _, remove_volumes: _ }: Container) -> Self {
-        Self { id: id.into(), name: name.into(), node: node.into(), image, request }
+    fn from(
+        Container { id, name, node, image, request, creator, stop_grace: _, remove_volumes: _ }: Container,
+    ) -> Self {
+        Self { id: id.into(), name: name.into(), node: node.into(), image, request, creator }
     }
 }
 
@@ -22,6 +24,7 @@ impl TryFrom<wire::Container> for Container {
             request: container.request,
             stop_grace: None,
             remove_volumes: false,
+            creator: container.creator,
         })
     }
 }

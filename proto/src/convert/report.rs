@@ -365,6 +365,7 @@ impl From<ImageInfo> for wire::ImageInfo {
             size: image.size,
             created: image.created,
             labels: image.labels,
+            creators: image.creators,
         }
     }
 }
@@ -379,6 +380,7 @@ impl TryFrom<wire::ImageInfo> for ImageInfo {
             size: image.size,
             created: image.created,
             labels: image.labels,
+            creators: image.creators,
         })
     }
 }

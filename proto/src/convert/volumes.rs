@@ -156,6 +156,7 @@ impl From<VolumeView> for wire::VolumeView {
             kept_for: view.kept_for.into_iter().map(Into::into).collect(),
             moving_to: view.moving_to.map(Into::into),
             copy: view.copy.map(Into::into),
+            creator: view.creator,
             is_as_sent: view.is_as_sent,
         }
     }
@@ -175,6 +176,7 @@ impl TryFrom<wire::VolumeView> for VolumeView {
             kept_for: view.kept_for.iter().map(|stack| name("kept_for", stack)).collect::<Result<_, _>>()?,
             moving_to: view.moving_to.map(|node| name("moving_to", &node)).transpose()?,
             copy: view.copy.map(|copy| nested("copy", copy)).transpose()?,
+            creator: view.creator,
             is_as_sent: view.is_as_sent,
         })
     }

@@ -23,6 +23,7 @@ mod networks;
 mod node;
 mod one_off;
 mod order;
+mod owners;
 mod pause;
 mod preparation;
 mod rebalance;
@@ -147,6 +148,7 @@ impl ClusterState {
             | Command::NoteSignal { .. }
             | Command::MarkSignaled { .. }
             | Command::NoteImagePrune { .. }
+            | Command::NoteTags { .. }
             | Command::ReadmitNode { .. }
             | Command::PutUser { .. }
             | Command::RemoveUser { .. }
@@ -341,6 +343,10 @@ impl<'a> Edit<'a> {
                     true => format!("unused images are pruned ({count})"),
                     false => format!("unused images are pruned ({count}), including {}", tags.join(", ")),
                 });
+                Ok(())
+            }
+            Command::NoteTags { images, is_for_service } => {
+                self.note_tags(images, *is_for_service);
                 Ok(())
             }
             Command::NoteSignal { tasks, signal } => {

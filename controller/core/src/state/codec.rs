@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     Brake, ClusterState, Forgotten, History, LostChanges, MissedTags, Network, Pack, Security, Service,
-    SiteCertificates, StoredFile, Volume, VolumeCopy, VolumeMove, brake::Departed, command::Entry,
+    SiteCertificates, StoredFile, TagRecord, Volume, VolumeCopy, VolumeMove, brake::Departed, command::Entry,
     controllers::ControllerInfo, index::Index, networks::Addresses, requests::Answered, settings::Settings,
     stable_addresses::Reservation, timeline::Timeline,
 };
@@ -93,6 +93,8 @@ struct SnapshotRef<'a> {
     missed_tags: Vec<(&'a NodeId, Vec<(&'a String, &'a String)>)>,
     #[serde(skip_serializing_if = "super::is_default")]
     site_certificates: SiteCertificates,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    tags: Vec<(&'a String, &'a TagRecord)>,
 }
 
 #[derive(Deserialize)]
@@ -148,6 +150,8 @@ struct Snapshot {
     missed_tags: Vec<(NodeId, Vec<(String, String)>)>,
     #[serde(default)]
     site_certificates: SiteCertificates,
+    #[serde(default)]
+    tags: Vec<(String, Arc<TagRecord>)>,
 }
 
 impl ClusterState {
@@ -178,6 +182,7 @@ impl ClusterState {
             address_reservations: self.reservations.iter().collect(),
             networks: self.networks.values().map(Arc::as_ref).collect(),
             site_certificates: self.site_certificates.clone(),
+            tags: self.tags.iter().map(|(tag, record)| (tag, record.as_ref())).collect(),
             files: self.files.values().map(Arc::as_ref).collect(),
             history: self.history.values().map(Arc::as_ref).collect(),
             faults: self.faults.values().map(Arc::as_ref).collect(),
@@ -222,6 +227,7 @@ impl ClusterState {
             volume_moves: snapshot.volume_moves.into_iter().map(|moved| (moved.id, moved)).collect(),
             volume_copies: snapshot.volume_copies.into_iter().map(|copy| (copy.name.clone(), copy)).collect(),
             site_certificates: snapshot.site_certificates,
+            tags: snapshot.tags.into_iter().collect(),
             files: snapshot.files.into_iter().map(|file| (file.id.clone(), file)).collect(),
             history: snapshot.history.into_iter().map(|history| (history.stack.clone(), history)).collect(),
             faults: snapshot.faults.into_iter().map(|fault| (fault.id.clone(), fault)).collect(),

@@ -444,6 +444,13 @@ pub enum Command {
         count: usize,
         tags: Vec<String>,
     },
+    /// Records the user who has given these tags to images.
+    NoteTags {
+        /// Image IDs by the familiar form of the tag.
+        images: BTreeMap<String, String>,
+        /// See [`super::TagRecord::is_for_service`].
+        is_for_service: bool,
+    },
     /// Records an event: a user has sent this signal to the tasks.
     NoteSignal {
         tasks: BTreeSet<TaskId>,

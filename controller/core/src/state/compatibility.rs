@@ -15,9 +15,9 @@ use super::{
     settings::{is_default_directory, is_default_pool, is_default_renewal},
 };
 use crate::protocol::{
-    ACCESS_END, ANONYMOUS_VOLUMES, COLD_START, CONVERGENCE, DATA, FALLBACK, FEATURES, IMAGE_ARCHITECTURES, JOURNALD,
-    LARGEST_MEMORY_USER, LATE_RENEWAL, LINKS, LOCAL_PINS, METRICS, MISSED_TAGS, MOVES, PAST_RUNS, PLAIN, PROBES,
-    PROJECT_FILES, REPLACED_CERTIFICATES, RESOURCE_CONDITIONS, SAFE_UPDATES, SNAPSHOTS, STABLE_ADDRESSES,
+    ACCESS_END, ANONYMOUS_VOLUMES, COLD_START, CONVERGENCE, CREATORS, DATA, FALLBACK, FEATURES, IMAGE_ARCHITECTURES,
+    JOURNALD, LARGEST_MEMORY_USER, LATE_RENEWAL, LINKS, LOCAL_PINS, METRICS, MISSED_TAGS, MOVES, PAST_RUNS, PLAIN,
+    PROBES, PROJECT_FILES, REPLACED_CERTIFICATES, RESOURCE_CONDITIONS, SAFE_UPDATES, SNAPSHOTS, STABLE_ADDRESSES,
     STACK_PROJECTS, SUBNET_POOL, UNLIMITED_PIDS, WRITTEN_VOLUMES, needed_for,
 };
 
@@ -101,6 +101,7 @@ impl ClusterState {
             (self.needs_convergence(), CONVERGENCE),
             (self.services.values().any(|service| service.spec.unlimited_pids), UNLIMITED_PIDS),
             (self.needs_metrics(), METRICS),
+            (self.has_creators(), CREATORS),
             (self.needs_proxy(), needed_for(Feature::Proxy)),
             (needs_snapshots, SNAPSHOTS),
             (needs_fallback, FALLBACK),

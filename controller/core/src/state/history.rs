@@ -60,7 +60,7 @@ pub struct Revision {
     pub renewed_images: BTreeMap<ServiceName, String>,
 }
 
-fn user_name(caller: &str) -> &str {
+pub(super) fn user_name(caller: &str) -> &str {
     caller.split_once('/').map_or(caller, |(_, name)| name)
 }
 

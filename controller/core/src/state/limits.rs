@@ -33,6 +33,9 @@ pub const MAX_NODES: usize = 5_000;
 /// Named volumes; anonymous volumes do not count.
 pub const MAX_VOLUMES: usize = 10_000;
 
+/// Image tags whose creators are recorded; the oldest records are discarded.
+pub const MAX_TAGS: usize = 5_000;
+
 /// Secrets and configs.
 pub const MAX_FILES: usize = 2_000;
 

@@ -41,6 +41,9 @@ pub struct VolumeCopy {
     /// when a stack is removed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub revisions: BTreeSet<Timestamp>,
+    /// The creator of its volume, which it may outlive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub creator: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,6 +103,7 @@ impl VolumeCopy {
             group: BTreeSet::new(),
             fingerprint: None,
             revisions: BTreeSet::new(),
+            creator: None,
         }
     }
 

@@ -43,6 +43,9 @@ pub struct Volume {
     /// It is a project directory, and its node has reported that it has only the sent files. Any node can recreate it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_as_sent: bool,
+    /// The name of the user who created it or applied its stack, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub creator: Option<String>,
 }
 
 /// Data that was abandoned while its node could not remove it, with the first epoch that is not affected. An entry

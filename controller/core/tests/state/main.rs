@@ -27,6 +27,7 @@ mod lost_changes;
 mod missed_tags;
 mod networks;
 mod nodes;
+mod owners;
 mod readiness;
 mod rollouts;
 mod routes;

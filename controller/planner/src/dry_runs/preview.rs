@@ -45,15 +45,16 @@ const MAX_ROUNDS: usize = 8 + 4 * (MAX_TOTAL_REPLICAS as usize / MAX_CHANGES);
 
 /// What `PutStack` with these arguments would do now. Returns the same refusal as the real command.
 pub fn preview(state: &ClusterState, stack: &StackSpec, prune: bool, now: Timestamp) -> Result<StackPlan, Refusal> {
-    dry_run(state, stack, prune, Findings::default(), now).map(|(plan, _)| plan)
+    dry_run(state, stack, prune, Findings::default(), None, now).map(|(plan, _)| plan)
 }
 
-/// Runs the dry run and also returns the resulting cluster state.
+/// Runs the dry run for the `caller`, given as `ROLE/NAME`, and also returns the resulting cluster state.
 pub fn dry_run(
     state: &ClusterState,
     stack: &StackSpec,
     prune: bool,
     found: Findings,
+    caller: Option<&str>,
     now: Timestamp,
 ) -> Result<(StackPlan, ClusterState), Refusal> {
     let mut after = state.clone();
@@ -68,7 +69,7 @@ pub fn dry_run(
     };
     let ids: BTreeSet<&ServiceId> =
         state.services.values().chain(asked.services.values()).filter(listed).map(|service| &service.id).collect_set();
-    let comparison = Comparison { before: state, asked: &asked, after: &after, stack: Some(stack), now };
+    let comparison = Comparison { before: state, asked: &asked, after: &after, stack: Some(stack), caller, now };
     let plan = StackPlan {
         networks: spec_diff::networks(state, &asked, &stack.name),
         files: spec_diff::files(state, &asked, &stack.name),
@@ -93,7 +94,7 @@ pub fn effects(
     }
     let asked = after.clone();
     settle(&mut after, None, now);
-    let comparison = Comparison { before: state, asked: &asked, after: &after, stack: None, now };
+    let comparison = Comparison { before: state, asked: &asked, after: &after, stack: None, caller: None, now };
     Ok(services.iter().map(|id| comparison.of_service(id)).collect())
 }
 
@@ -105,6 +106,8 @@ struct Comparison<'a> {
     after: &'a ClusterState,
     /// The file, if one is being applied.
     stack: Option<&'a StackSpec>,
+    /// Who applies it, as `ROLE/NAME`.
+    caller: Option<&'a str>,
     now: Timestamp,
 }
 
@@ -166,7 +169,7 @@ impl Comparison<'_> {
         if let Some(old) = before {
             warnings.extend(ServiceChange::new(self.before, self.asked, old).warnings(&slots));
         } else if let Some(new) = asked {
-            warnings.extend(data::left_by_removed_stacks(self.before, new, &volumes));
+            warnings.extend(data::left_by_removed_stacks(self.before, new, &volumes, self.caller));
         }
         if let Some((old, new)) = before.zip(asked)
             && placement::allows_no_node(self.asked, new)

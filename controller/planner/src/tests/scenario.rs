@@ -323,6 +323,7 @@ impl Stage {
             request: String::new(),
             stop_grace: None,
             remove_volumes: false,
+            creator: None,
         };
         self.command(Command::CreateContainer { container, spec: Box::new(spec), volumes: BTreeMap::new() });
     }

@@ -17,6 +17,7 @@ use crate::{
         plain,
         validate::image_reference_allowed,
     },
+    cluster::Requester,
     dispatch::broker::{Answer, AskErrors},
 };
 
@@ -24,7 +25,7 @@ use crate::{
 const MAX_TEXT_BYTES: usize = 4096;
 const MAX_CHANGES: usize = 1_000;
 
-pub(super) async fn commit(api: &Api, request: wire::CommitRequest) -> Result<Shared, Status> {
+pub(super) async fn commit(api: &Api, requester: &Requester, request: wire::CommitRequest) -> Result<Shared, Status> {
     let (state, broker) = (&*api.cluster.read(), &api.broker);
     let mut commit = checked(request.commit.unwrap_or_default())?;
     let stopped = plain::stopped(api, state, &request.target).await?;
@@ -47,7 +48,8 @@ pub(super) async fn commit(api: &Api, request: wire::CommitRequest) -> Result<Sh
     let answers = images::relay(broker, &nodes, &load, stream::once(ready(Ok(first))).chain(archive)).await?;
     let (there, errors) = images::reported(answers);
     let Some(id) = there.first().map(|image| image.id.clone()) else { return Err(AskErrors(errors).into()) };
-    let names = Some(name).filter(|name| !name.is_empty()).into_iter().collect();
+    let names: Vec<String> = Some(name).filter(|name| !name.is_empty()).into_iter().collect();
+    images::creators::record(&api.cluster, requester, images::creators::tags(&names, &id), false).await;
     Ok(Sharing { cluster: &api.cluster, state, broker, reach, base: "", refused: Vec::new() }
         .one(&kind, &id, names, there)
         .await)

@@ -22,6 +22,7 @@ pub(in crate::api) async fn remove(
     broker: &Arc<Broker>,
     nodes: &[NodeId],
     reference: String,
+    caller: &str,
 ) -> Result<Vec<String>, Status> {
     checked(&reference)?;
     let refused = |status: Status| Status::new(status.code(), format!("{} (nothing was removed)", status.message()));
@@ -57,7 +58,7 @@ pub(in crate::api) async fn remove(
         return Err(refused(AskErrors(errors).into()));
     }
     let others = resolve::able(state).into_iter().filter(|node| !nodes.contains(node)).collect();
-    refuse_needed(broker, &users, &lost, others, &reference).await.map_err(refused)?;
+    refuse_needed(state, broker, &users, &lost, others, &reference, caller).await.map_err(refused)?;
 
     // Older agents may still refuse, so they go first, one at a time, and those with tasks before the others.
     unchecked.sort_by_key(|node| state.tasks_on(node).next().is_none());
@@ -82,11 +83,13 @@ pub(in crate::api) async fn remove(
 /// Refuses if a service or container could not get its image again. `lost` has the references that would no longer
 /// resolve, each with the nodes that lose it. `others` are the nodes that the removal does not affect.
 async fn refuse_needed(
+    state: &ClusterState,
     broker: &Arc<Broker>,
     users: &BTreeMap<&str, Vec<&Service>>,
     lost: &BTreeMap<String, BTreeSet<&NodeId>>,
     others: Vec<&NodeId>,
     reference: &str,
+    caller: &str,
 ) -> Result<(), Status> {
     let (images, holders) = (lost.keys().collect_set(), lost.values().flatten().copied().collect_set());
     let (here, elsewhere) =
@@ -96,11 +99,17 @@ async fn refuse_needed(
         // If no node has said where the image came from, it may be in no registry.
         let is_available = elsewhere[image].is_here || here[image].is_here && !here[image].given;
         for user in users.get(image.as_str()).into_iter().flatten() {
+            // A container's files can only be read together with the image, on its own node.
+            if is_available && user.container.as_ref().is_none_or(|it| !nodes.contains(&it.node)) {
+                continue;
+            }
+            if let Some(owner) = state.service_owner(&user.id).and_then(|owner| owner.other_than(caller)) {
+                let message = format!("image {reference} is needed by {}, which belongs to {owner}", user.title());
+                return Err(Status::failed_precondition(message));
+            }
             match &user.container {
-                // A container's files can only be read together with the image, on its own node.
-                Some(it) if !is_available || nodes.contains(&it.node) => _ = containers.insert(it.name.as_str()),
-                None if !is_available => _ = services.insert(user.id.to_string()),
-                _ => {}
+                Some(it) => _ = containers.insert(it.name.as_str()),
+                None => _ = services.insert(user.id.to_string()),
             }
         }
     }

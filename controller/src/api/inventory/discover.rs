@@ -28,7 +28,7 @@ pub(super) fn service(view: ServiceView) -> ServiceView {
         one_off: view.one_off,
         addresses: view.addresses,
         stopped: view.stopped,
-        container: view.container.map(|container| Container { request: String::new(), ..container }),
+        container: view.container.map(|container| Container { request: String::new(), creator: None, ..container }),
         waits: None,
         rolled_back: None,
         runs: None,

@@ -34,7 +34,7 @@ use crate::{
         validate::validated_volume,
         version_gate::{FEATURES, all_know},
     },
-    cluster::Cluster,
+    cluster::{Cluster, Requester},
     dispatch::{
         broker::{Broker, Part},
         not_cancelled,
@@ -121,6 +121,7 @@ pub(super) async fn export(
 pub(super) async fn import(
     cluster: &Cluster,
     broker: &Arc<Broker>,
+    requester: &Requester,
     mode: Mode,
     mut archive: Streaming<wire::ImportVolumeRequest>,
 ) -> Result<wire::ImportVolumeResponse, Status> {
@@ -159,7 +160,7 @@ pub(super) async fn import(
             drop(lock);
         }
     });
-    let imported = match record(cluster, &name, &node).await {
+    let imported = match record(cluster, requester, &name, &node).await {
         Ok(()) => send(cluster, broker, &name, &node, mode, archive).await,
         Err(error) => Err(error),
     };
@@ -234,14 +235,14 @@ async fn undo(
     Ok(())
 }
 
-async fn record(cluster: &Cluster, name: &VolumeName, node: &NodeId) -> Result<(), Status> {
+async fn record(cluster: &Cluster, requester: &Requester, name: &VolumeName, node: &NodeId) -> Result<(), Status> {
     if !name.is_of_replica() {
         let state = cluster.read();
         if !state.volumes.contains_key(name) {
             let spec = VolumeSpec::default();
             validated_volume(name, &spec).map_err(Status::invalid_argument)?;
             all_know(&state, FEATURES, "does not know volumes")?;
-            cluster.change(Command::CreateVolume { volume: name.clone(), spec }).await?;
+            cluster.change_for(requester.without_id(), Command::CreateVolume { volume: name.clone(), spec }).await?;
         }
         // Before the data is sent, so that replicas wait for it on this node instead of starting empty on another.
         cluster.change(Command::FillVolume { volume: name.clone(), node: node.clone() }).await?;

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roster_controller_core::state::{ClusterState, Volume, VolumeCopy, VolumeUse, VolumeUsers};
+use roster_controller_core::state::{
+    ClusterState, Owner, Volume, VolumeCopy, VolumeUse, VolumeUsers, command::Refusal,
+};
 use roster_model::{
     collect::CollectBTree,
     id::{ServiceId, StackName, VolumeName},
@@ -11,6 +13,8 @@ use roster_model::{
     time::Timestamp,
 };
 use tonic::Status;
+
+use crate::api::refusals::refused_for;
 
 /// The named volumes, or all if `names` is empty, sorted by name.
 pub(super) fn all(state: &ClusterState, names: &[VolumeName], here: Vec<NodeVolume>) -> Vec<VolumeView> {
@@ -21,7 +25,7 @@ pub(super) fn all(state: &ClusterState, names: &[VolumeName], here: Vec<NodeVolu
         recorded.map(|volume| (volume.name.clone(), recorded_view(state, &users, volume))).collect_map();
     views.extend(state.volume_copies.values().filter(|it| wanted(&it.name)).map(|it| (it.name.clone(), copy_view(it))));
     for found in here {
-        let view = views.entry(found.name.clone()).or_insert_with(|| unrecorded_view(&users, &found.name));
+        let view = views.entry(found.name.clone()).or_insert_with(|| unrecorded_view(state, &users, &found.name));
         if found.name.is_of_replica() {
             view.nodes.push(found.node.clone());
             view.moving_to = state.move_of(&found.name).map(|moved| moved.to.clone());
@@ -48,12 +52,13 @@ fn recorded_view(state: &ClusterState, users: &VolumeUsers<'_>, volume: &Volume)
         kept_for: volume.kept_for.iter().filter(counts).cloned().collect(),
         moving_to: state.move_of(&volume.name).map(|moved| moved.to.clone()),
         is_as_sent: volume.is_as_sent,
+        creator: volume.creator.clone(),
         copy: None,
     }
 }
 
 /// An anonymous volume, or one that is unknown to the cluster.
-fn unrecorded_view(users: &VolumeUsers<'_>, name: &VolumeName) -> VolumeView {
+fn unrecorded_view(state: &ClusterState, users: &VolumeUsers<'_>, name: &VolumeName) -> VolumeView {
     let services = user_ids(users, name);
     VolumeView {
         name: name.clone(),
@@ -66,6 +71,10 @@ fn unrecorded_view(users: &VolumeUsers<'_>, name: &VolumeName) -> VolumeView {
         kept_for: Vec::new(),
         moving_to: None,
         is_as_sent: false,
+        creator: match state.volume_owner(name) {
+            Some(Owner::Creator(creator)) => Some(creator.to_owned()),
+            Some(Owner::Stack(_)) | None => None,
+        },
         copy: None,
     }
 }
@@ -83,6 +92,7 @@ fn copy_view(copy: &VolumeCopy) -> VolumeView {
         kept_for: Vec::new(),
         moving_to: None,
         is_as_sent: false,
+        creator: copy.creator.clone(),
         copy: Some(CopyView {
             of: copy.of.clone(),
             role: copy.role,
@@ -103,6 +113,7 @@ pub(super) fn refuse_used(
     users: &VolumeUsers<'_>,
     name: &VolumeName,
     force: bool,
+    caller: &str,
 ) -> Result<(), Status> {
     // The state machine decides about an interrupted removal, a move, and abandoning the data that a replica waits for.
     let abandons = || force && state.services_mounting(name).next().is_some();
@@ -112,6 +123,9 @@ pub(super) fn refuse_used(
     let user = users.get(name).into_iter().min_by_key(|(_, how)| *how);
     let Some((service, how)) = user else { return Ok(()) };
     let id = &service.id;
+    if how == VolumeUse::Mounted && state.service_owner(id).and_then(|owner| owner.other_than(caller)).is_some() {
+        return Err(refused_for(state, caller, Refusal::VolumeInUse { volume: name.clone(), service: id.clone() }));
+    }
     Err(Status::failed_precondition(match (how, &service.container) {
         (VolumeUse::Retained, _) if force => return Ok(()),
         (VolumeUse::Retained, _) => format!(

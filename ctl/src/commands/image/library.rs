@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use roster_client::{ConnectOptions, all};
+use roster_client::{ConnectOptions, all, owners};
 use roster_model::report::ImageInfo;
 use roster_proto::wire;
 use serde_json::{Map, Value, json};
@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use super::report;
 use crate::{
     cli::{Document, Shape},
-    commands::{containers::files, distribution::warn_of, print_shaped, unknown, write_out},
+    commands::{containers::files, distribution::warn_of, ownership, print_shaped, unknown, write_out},
     error::Error,
     prompt,
     render::{
@@ -74,6 +74,7 @@ pub(super) async fn inspect(
         "Config": field("config"),
         "RootFS": {"Type": "layers", "Layers": layers.iter().map(|layer| &layer.digest).collect::<Vec<_>>()},
         "Node": image.node,
+        "Creators": image.creators,
     });
     if shape.format.is_some() {
         return print_shaped(shape, &[document]);
@@ -124,26 +125,32 @@ pub(super) async fn save(
     files::save(archive, |piece| piece.data, output).await
 }
 
-/// Lists the images that a prune with `--all` would remove for good.
-pub(in crate::commands) async fn warn_of_local_images(nodes: &[String], options: &ConnectOptions) -> Result<(), Error> {
+/// Lists the images that a prune with `--all` would remove for good, and returns their tags.
+pub(in crate::commands) async fn warn_of_local_images(
+    nodes: &[String],
+    options: &ConnectOptions,
+) -> Result<Vec<String>, Error> {
     match roster_client::library(options).await?.plan_prune(wire::PlanPruneRequest { nodes: nodes.to_vec() }).await {
         Ok(plan) if plan.get_ref().local_tags.is_empty() => {}
-        Ok(plan) => notice::warn(&format!(
-            "no registry has these unused images, so they cannot be pulled again: {}",
-            clean(&plan.get_ref().local_tags.join(", "))
-        )),
+        Ok(plan) => {
+            let tags = plan.into_inner().local_tags;
+            let listed = clean(&tags.join(", "));
+            notice::warn(&format!("no registry has these unused images, so they cannot be pulled again: {listed}"));
+            return Ok(tags);
+        }
         // An older controller, or one unresponsive node, must not keep the user from freeing space.
         Err(status) => {
             let error = unknown(status, "list them");
             notice::warn(&format!("cannot tell which images no registry has: {error}"));
         }
     }
-    Ok(())
+    Ok(Vec::new())
 }
 
 /// Unlike the other prunes, this one needs no `--force` in a script, because earlier releases did not.
 pub(super) async fn confirm_prune_all(nodes: &[String], force: bool, options: &ConnectOptions) -> Result<(), Error> {
-    warn_of_local_images(nodes, options).await?;
+    let selected = owners::by_images(warn_of_local_images(nodes, options).await?);
+    ownership::check_prune(&roster_client::control(options).await?, selected, force).await?;
     if force || !terminal::is_attended() || !terminal::is_in_foreground(std::io::stdin()) {
         return Ok(());
     }

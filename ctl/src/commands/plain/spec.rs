@@ -30,7 +30,7 @@ pub(in crate::commands) fn read(
     let mounts: Vec<Value> = settings.mount.iter().map(|text| mount(text)).collect::<Result<_, _>>()?;
     let short: Vec<String> = settings.volume.iter().map(|text| as_named(text)).collect();
     let volumes: Map<_, _> =
-        volume_names(settings)?.into_iter().map(|name| (name.clone(), json!({"name": name}))).collect();
+        named_volumes(settings)?.into_iter().map(|(name, _)| (name.clone(), json!({"name": name}))).collect();
     let (network, networks) = network(settings)?;
     let mounts = short.iter().map(|text| json!(text)).chain(mounts).collect();
 
@@ -77,20 +77,29 @@ pub(in crate::commands) fn read(
     Ok((service, stack.volumes))
 }
 
-/// The named volumes of `--volume` and `--mount`.
-pub(in crate::commands) fn volume_names(settings: &Settings) -> Result<Vec<String>, Error> {
-    let mut names = Vec::new();
+/// The named volumes of `--volume` and `--mount`, each with whether a mount of it is writable.
+fn named_volumes(settings: &Settings) -> Result<Vec<(String, bool)>, Error> {
+    let mut volumes = Vec::new();
     for text in &settings.volume {
-        names.extend(as_named(text).split_once(':').map(|(source, _)| source.to_owned()));
+        let text = as_named(text);
+        let Some((source, rest)) = text.split_once(':') else { continue };
+        let options = rest.split_once(':').map_or("", |(_, options)| options);
+        volumes.push((source.to_owned(), options.split(',').all(|option| option != "ro")));
     }
     for text in &settings.mount {
         let fields = mount(text)?;
         if fields["type"] == "volume" {
-            names.extend(fields["source"].as_str().map(str::to_owned));
+            volumes.extend(fields["source"].as_str().map(|name| (name.to_owned(), fields["read_only"] != true)));
         }
     }
-    names.retain(|name| !name.starts_with(['/', '.', '~']) && !name.is_empty());
-    Ok(names)
+    volumes.retain(|(name, _)| !name.starts_with(['/', '.', '~']) && !name.is_empty());
+    Ok(volumes)
+}
+
+/// The volumes that the container may write to, by the names that the cluster knows.
+pub(in crate::commands) fn writable_volumes(settings: &Settings) -> Result<Vec<String>, Error> {
+    let writable = named_volumes(settings)?.into_iter().filter(|(_, is_writable)| *is_writable);
+    Ok(writable.map(|(name, _)| name.strip_prefix(ANONYMOUS).unwrap_or(&name).to_owned()).collect())
 }
 
 /// Adds [`ANONYMOUS`] to a text that begins with the name of a plain container's anonymous volume.

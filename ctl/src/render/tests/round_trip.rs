@@ -82,6 +82,7 @@ fn volumes_of(stack: &mut StackSpec) -> Vec<VolumeView> {
         }
         views.push(VolumeView {
             moving_to: None,
+            creator: None,
             is_as_sent: false,
             copy: None,
             kept_for: Vec::new(),

@@ -59,7 +59,7 @@ pub(crate) async fn create(mut request: Request) -> Result<Response> {
         client_hostname: String::new(),
     };
     let created = request.api.containers().create(create).await.map_err(|status| match (status.code(), name) {
-        (tonic::Code::AlreadyExists, Some(name)) => name_in_use(&name),
+        (tonic::Code::AlreadyExists, Some(name)) => name_in_use(&name, &status),
         _ => status.into(),
     })?;
     let created = created.into_inner();
@@ -67,10 +67,12 @@ pub(crate) async fn create(mut request: Request) -> Result<Response> {
     response::created(&json!({"Id": created.container.unwrap_or_default().id, "Warnings": warnings}))
 }
 
-pub(super) fn name_in_use(name: &str) -> Error {
-    Error::conflict(format!(
-        "Conflict. The container name \"/{name}\" is already in use. You have to remove (or rename) that container to be able to reuse that name."
-    ))
+pub(super) fn name_in_use(name: &str, status: &tonic::Status) -> Error {
+    let advice = match status.metadata().get(roster_proto::call::OTHER_USER).and_then(|user| user.to_str().ok()) {
+        Some(user) => format!("That container belongs to {user}, so choose another name."),
+        None => "You have to remove (or rename) that container to be able to reuse that name.".to_owned(),
+    };
+    Error::conflict(format!("Conflict. The container name \"/{name}\" is already in use. {advice}"))
 }
 
 /// Whether Compose creates `new` to replace `old`.

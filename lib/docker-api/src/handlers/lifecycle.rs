@@ -195,7 +195,7 @@ pub(crate) async fn rename(container: Container, request: Request) -> Result<Res
     let update =
         wire::UpdateContainerRequest { container: container.target(), change: Some(Change::Name(name.to_owned())) };
     match request.api.containers().update(update).await {
-        Err(status) if status.code() == tonic::Code::AlreadyExists => Err(name_in_use(name)),
+        Err(status) if status.code() == tonic::Code::AlreadyExists => Err(name_in_use(name, &status)),
         renamed => renamed.map_err(Error::from).and_then(|_| response::no_content()),
     }
 }

@@ -1,45 +1,79 @@
-//! Two users, or two projects, whose stacks have the same name.
+//! Two users, or two projects, whose stacks, containers, volumes or images have the same name.
 
-use std::fs;
+use std::{fs, process::Command};
 
 use roster_tests::{
     cluster::bin,
     drive::{Output, Rctl},
     lab::cluster::TestCluster,
 };
+use serde_json::{Value, json};
+use tempfile::TempDir;
 
 use super::IDLE;
 use crate::live::terminal::Terminal;
+
+/// Ann and Ben, who each have a directory with the same Compose file.
+struct Users<'a> {
+    cluster: &'a TestCluster,
+    home: TempDir,
+}
+
+impl<'a> Users<'a> {
+    fn add(cluster: &'a TestCluster) -> Self {
+        let home = tempfile::tempdir().unwrap();
+        let compose = format!(
+            "name: app\nservices: {{web: {{image: roster-hello, volumes: ['data:/data'], {IDLE}}}}}\nvolumes: {{data: {{}}}}"
+        );
+        for user in ["ann", "ben"] {
+            let directory = home.path().join(user);
+            cluster.ok(&["user", "add", user, "--role=operator", "--out", &directory.join("key").to_string_lossy()]);
+            fs::write(directory.join("compose.yaml"), &compose).unwrap();
+            fs::write(directory.join("Dockerfile"), format!("FROM roster-hello\nENV AUTHOR={user}\n")).unwrap();
+        }
+        Self { cluster, home }
+    }
+
+    fn command(&self, user: &str, line: &str) -> Command {
+        let mut command = self.cluster.done(self.cluster.lab.operator()).command(bin("rctl"));
+        command
+            .current_dir(self.home.path().join(user))
+            .env("NO_COLOR", "1")
+            .arg("--credentials=key")
+            .args(line.split(' '));
+        command
+    }
+
+    #[track_caller]
+    fn script(&self, user: &str, line: &str, code: i32) -> Output {
+        let output = Output::from(self.command(user, line).output().unwrap());
+        assert_eq!(output.code, code, "{line}: {output:?}");
+        output
+    }
+
+    /// Returns the exit code after the answer.
+    #[track_caller]
+    fn answer(&self, user: &str, line: &str, question: &str, reason: &str, keys: &[u8]) -> Option<i32> {
+        let mut terminal = Terminal::start(self.command(user, line), 24, 200);
+        terminal.until(question);
+        assert!(terminal.shown().contains(reason), "{line}: {}", terminal.shown());
+        terminal.type_in(keys);
+        terminal.rctl.code()
+    }
+
+    fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.script("ben", &format!("{line} -o json"), 0).stdout).unwrap()
+    }
+}
 
 #[test]
 #[ignore = "needs root"]
 fn no_command_changes_another_user_s_stack_without_a_question() {
     let cluster = TestCluster::up(1, 1);
-    let home = tempfile::tempdir().unwrap();
-    let compose = format!(
-        "name: app\nservices: {{web: {{image: roster-hello, volumes: ['data:/data'], {IDLE}}}}}\nvolumes: {{data: {{}}}}"
-    );
-    for user in ["ann", "ben"] {
-        let directory = home.path().join(user);
-        cluster.ok(&["user", "add", user, "--role=operator", "--out", &directory.join("key").to_string_lossy()]);
-        fs::write(directory.join("compose.yaml"), &compose).unwrap();
-    }
-    let command = |user: &str, line: &str| {
-        let mut command = cluster.done(cluster.lab.operator()).command(bin("rctl"));
-        command.current_dir(home.path().join(user)).env("NO_COLOR", "1").arg("--credentials=key").args(line.split(' '));
-        command
-    };
-    let script = |user: &str, line: &str| {
-        let output = Output::from(command(user, line).output().unwrap());
-        assert_eq!(output.code, 0, "{line}: {output:?}");
-        output
-    };
+    let users = Users::add(&cluster);
+    let script = |user: &str, line: &str| users.script(user, line, 0);
     let answer = |user: &str, line: &str, reason: &str, keys: &[u8]| {
-        let mut terminal = Terminal::start(command(user, line), 24, 200);
-        terminal.until("Continue with app?");
-        assert!(terminal.shown().contains(reason), "{line}: {}", terminal.shown());
-        terminal.type_in(keys);
-        terminal.rctl.code()
+        users.answer(user, line, "Continue with app?", reason, keys)
     };
     script("ann", "apply");
     assert!(!script("ann", "services").stdout.contains("USER"));
@@ -89,7 +123,7 @@ fn no_command_changes_another_user_s_stack_without_a_question() {
     assert!(!cluster.ok(&["events"]).contains("/ben"));
 
     // After following the advice, every command means the user's own stack.
-    fs::write(home.path().join("ben/.env"), "COMPOSE_PROJECT_NAME=own").unwrap();
+    fs::write(users.home.path().join("ben/.env"), "COMPOSE_PROJECT_NAME=own").unwrap();
     assert!(!script("ben", "apply").stderr.contains("last applied"));
     for list in ["ps", "services"] {
         let table = script("ben", list).stdout;
@@ -102,5 +136,93 @@ fn no_command_changes_another_user_s_stack_without_a_question() {
     assert_eq!(script("ben", "exec app/web true").stderr, "");
     assert_eq!(script("ann", "ps -q app").stdout, task);
     cluster.ok(&["rm", "-v", "app", "own"]);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn containers_volumes_and_tags_belong_to_their_creators() {
+    let cluster = TestCluster::up(1, 1);
+    let users = Users::add(&cluster);
+    let script = |user: &str, line: &str| users.script(user, line, 0);
+    for line in [
+        "apply",
+        "volume snapshot app_data kept",
+        "rm app/",
+        "create --name mydb -v db:/data -v /cache roster-hello true",
+        "build -t my-app .",
+    ] {
+        assert!(!script("ann", line).stderr.contains("created by"), "{line}");
+    }
+    assert!(!script("ann", "ps -a").stdout.contains("USER"));
+    let image = users.json("image inspect my-app");
+    assert_eq!(image["Creators"], json!({"my-app:latest": "ann"}));
+    assert_eq!(users.json("ps -a mydb")[0]["creator"], "ann");
+    assert_eq!(users.json("inspect mydb")["creator"], "ann");
+    let volumes = users.json("volume ls");
+    let volumes = volumes.as_array().unwrap();
+    assert!(volumes.len() >= 3 && volumes.iter().all(|volume| volume["creator"] == "ann"), "{volumes:?}");
+    let snapshot = volumes.iter().find(|volume| volume["copy_of"] == "app_data").unwrap()["name"].as_str().unwrap();
+
+    let by_id = format!("image rm {}", image["Id"].as_str().unwrap());
+    let (remove_snapshot, revert) = (format!("volume rm {snapshot}"), format!("volume revert {snapshot}"));
+    for line in [
+        "stop mydb",
+        "rm -f mydb",
+        "container rm mydb",
+        "rename mydb mine",
+        "exec mydb true",
+        "container prune",
+        "container prune -f",
+        "system prune -f",
+        "run --rm -v db:/data roster-hello true",
+        "volume rm app_data",
+        "volume import db compose.yaml",
+        "volume prune --all --yes",
+        &remove_snapshot,
+        &revert,
+        "rm -v app",
+        "apply",
+        "build -t my-app .",
+        "image tag roster-hello docker.io/library/my-app",
+        "image rm my-app",
+        &by_id,
+        "image prune --all --force",
+    ] {
+        assert_eq!(users.answer("ben", line, "[y/N]", "was created by ann", b"\n"), Some(1), "{line}");
+    }
+    assert!(!cluster.ok(&["events"]).contains("/ben"));
+    assert_eq!(users.json("image inspect my-app"), image);
+
+    // No message advises taking or removing what Ann has.
+    for line in ["create --name mydb roster-hello", "volume rm db", "image rm roster-hello"] {
+        let refusal = users.script("ben", line, 1).stderr;
+        assert!(refusal.contains("ann") && !refusal.contains("remove "), "{line}: {refusal}");
+    }
+    assert!(users.script("ann", "create --name mydb roster-hello", 1).stderr.contains("rctl rm mydb"));
+    assert!(!users.script("ben", "plan -p renamed", 2).stderr.contains("app_data"));
+    assert!(users.script("ann", "plan -p renamed", 2).stderr.contains("app_data"));
+
+    // Reading needs no question, and a script is only warned.
+    assert_eq!(script("ben", "create --name mine -v db:/data:ro -v own:/own my-app true").stderr, "");
+    assert!(script("ben", "build -q -t my-app .").stderr.contains("ann"));
+    assert_eq!(users.json("image inspect my-app")["Creators"], json!({"my-app:latest": "ben"}));
+    for list in ["ps -a", "volume ls", "image ls"] {
+        let table = script("ben", list).stdout;
+        assert!(table.contains("USER") && table.contains(" ben"), "{table}");
+    }
+    assert_eq!(users.answer("ben", "rm mydb", "Continue with container mydb?", "ann", b"y\n"), Some(0));
+
+    // A tag that was removed is free, and the builds of one Compose file share its tags.
+    script("ann", "image tag roster-hello gone");
+    script("ann", "image rm gone");
+    assert_eq!(script("ben", "image tag roster-hello gone").stderr, "");
+    for user in ["ann", "ben"] {
+        fs::write(users.home.path().join(user).join("compose.yaml"), "services: {web: {image: my-app, build: .}}")
+            .unwrap();
+    }
+    assert!(script("ann", "build -q").stderr.contains("created by ben"));
+    assert!(!script("ben", "build -q").stderr.contains("created by"));
+    script("ben", "rm mine");
     cluster.down();
 }

@@ -56,7 +56,8 @@ impl Edit<'_> {
             }
         }
         let service = Service::new(id.clone(), spec.clone(), self.version, self.at);
-        self.put_service(Service { stopped: true, container: Some(container.clone()), ..service });
+        let stored = Container { creator: self.creator(None), ..container.clone() };
+        self.put_service(Service { stopped: true, container: Some(stored), ..service });
         self.connect_container(&id, &spec.task.networks)?;
         self.emit_service(Action::Create, &id, || {
             format!("container {} is created on {}", container.name, container.node)

@@ -12,8 +12,11 @@ use super::Edit;
 use crate::state::{CopyReason, MAX_VOLUMES, VolumeCopy, command::Refusal};
 
 impl Edit<'_> {
-    pub(super) fn put_copy(&mut self, copy: VolumeCopy) {
+    pub(super) fn put_copy(&mut self, mut copy: VolumeCopy) {
         self.changed = true;
+        if !self.state.volume_copies.contains_key(&copy.name) {
+            copy.creator = self.state.volumes.get(&copy.of).and_then(|volume| volume.creator.clone());
+        }
         // A copy that is not renamed yet is part of the volume's identity on its node.
         self.refresh_assignments(&copy.of, &copy.node);
         self.state.volume_copies.insert(copy.name.clone(), Arc::new(copy));

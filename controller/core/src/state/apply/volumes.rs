@@ -170,6 +170,7 @@ impl Edit<'_> {
             kept_for: BTreeSet::new(),
             missed_snapshots: None,
             is_as_sent: false,
+            creator: self.creator(stack),
         });
         self.emit_volume(Action::Create, stack, || format!("volume {name} is created"));
     }

@@ -80,7 +80,15 @@ pub(super) fn kept_together(
 }
 
 /// Warns if a new volume has the same key as one that a removed stack has left, as after renaming a project's directory.
-pub(super) fn left_by_removed_stacks(before: &ClusterState, service: &Service, pins: &[VolumePin]) -> Vec<String> {
+/// Other users' volumes do not count: in a course, all stacks have the same keys.
+pub(super) fn left_by_removed_stacks(
+    before: &ClusterState,
+    service: &Service,
+    pins: &[VolumePin],
+    caller: Option<&str>,
+) -> Vec<String> {
+    let is_foreign =
+        |name: &VolumeName| caller.and_then(|caller| before.volume_owner(name)?.other_than(caller)).is_some();
     let mut warnings = Vec::new();
     for pin in pins.iter().filter(|pin| pin.is_new) {
         let Some(key) = pin.volume.as_str().strip_prefix(service.id.stack.as_str()) else { continue };
@@ -88,6 +96,7 @@ pub(super) fn left_by_removed_stacks(before: &ClusterState, service: &Service, p
             if let Some(stack) = &volume.stack
                 && volume.name.as_str().strip_prefix(stack.as_str()) == Some(key)
                 && before.services.keys().all(|id| id.stack != *stack)
+                && !is_foreign(&volume.name)
             {
                 warnings.push(format!(
                     "volume {} is new, and the removed stack {stack} has left data in {}; if that was this project \

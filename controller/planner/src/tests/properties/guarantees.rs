@@ -37,7 +37,7 @@ const NOT_SIMULATED: &str = "\
     SetUnmeasured CreateNetwork RemoveNetwork RenewFault KeepIncidents CreateFile RemoveFiles UseFilesKey \
     InitCluster PutController SetControllerSilent SetSpares DismissController RemoveController SetAuthorities \
     PutToken RevokeToken UseToken PutGrant ReadmitNode PutUser RemoveUser NoteCopies ForgetContainers Autoscale \
-    ConfirmGrant NoteSignal NoteImagePrune UseAcmeKey AdvanceCertificate";
+    ConfirmGrant NoteSignal NoteImagePrune NoteTags UseAcmeKey AdvanceCertificate";
 
 proptest! {
     #![proptest_config(config(48))]

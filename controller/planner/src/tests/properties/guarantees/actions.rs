@@ -525,6 +525,7 @@ fn toggle_container(Simulation { world, .. }: &mut Simulation, node: &str) {
         request: String::new(),
         stop_grace: None,
         remove_volumes: false,
+        creator: None,
     };
     world.apply(Command::CreateContainer { container, spec: Box::new(spec), volumes: BTreeMap::new() });
     let services = world.state.container_named("plain").map(|it| it.id.clone()).into_iter().collect();
