@@ -344,9 +344,9 @@ impl LinuxRuntime {
         blocking(move || containers.volumes().identify(&name, identity)).await
     }
 
-    /// Freezes the containers that can write to the volumes, for at most `limit`. Blocks.
-    pub fn pause_writers(&self, volumes: Vec<VolumeName>, limit: Duration) -> Result<SnapshotPause, PauseError> {
-        Arc::clone(&self.containers).pause_writers(volumes, limit)
+    /// Prepares to freeze the containers that can write to the volumes, for at most `limit`. Blocks.
+    pub fn prepare_pause(&self, volumes: Vec<VolumeName>, limit: Duration) -> Result<SnapshotPause, PauseError> {
+        Arc::clone(&self.containers).prepare_pause(volumes, limit)
     }
 
     pub fn reservation_monitor(&self) -> ReservationMonitor {

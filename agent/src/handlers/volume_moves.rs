@@ -119,20 +119,31 @@ pub(super) async fn send(
     let sender =
         Arc::new(Mutex::new(Sender::new(roots, Box::new(outgoing), Box::new(incoming), Arc::clone(&progress))));
     let cancel = Cancel(Arc::clone(&progress));
-    let report = async |passes, paused: Duration| {
+    let report = async |passes, paused: Duration, step: wire::PauseStep| {
         let paused_ms = u64::try_from(paused.as_millis()).unwrap_or(u64::MAX);
-        let sent = progress.sent.load(Ordering::Relaxed);
+        let (sent, pause_step) = (progress.sent.load(Ordering::Relaxed), step.into());
         // If the leader has gone, this future is dropped.
-        _ = answers.send(output(Answer::Progress(wire::SendProgress { sent, passes, paused_ms }))).await;
+        _ = answers.send(output(Answer::Progress(wire::SendProgress { sent, passes, paused_ms, pause_step }))).await;
     };
     let passes = async move {
         let _cancel = cancel;
         for done in 0.. {
-            report(done, Duration::ZERO).await;
-            let pass = match pass_requests.next().await.transpose() {
-                Ok(Some(_)) => Pass::Live,
-                Ok(None) => Pass::Final { verify: order.verify },
-                Err(error) => return Err(Failure::Unavailable(format!("the leader's request ended: {error}"))),
+            report(done, Duration::ZERO, wire::PauseStep::Unspecified).await;
+            let mut pause = None;
+            let pass = loop {
+                let chunk = match pass_requests.next().await.transpose() {
+                    Ok(Some(chunk)) => chunk,
+                    Ok(None) => break Pass::Final { verify: order.verify },
+                    Err(error) => return Err(Failure::Unavailable(format!("the leader's request ended: {error}"))),
+                };
+                let (Some(step), Some(snapshot)) = (volume_snapshots::pause_step(&chunk), order.snapshot) else {
+                    break Pass::Live;
+                };
+                let (runtime, names, begun) = (Arc::clone(&host.runtime), names.clone(), pause.take());
+                pause = Some(
+                    blocking(move || volume_snapshots::advance_pause(&runtime, &names, snapshot, begun, step)).await?,
+                );
+                report(done, Duration::ZERO, step).await;
             };
             if pass != Pass::Live && order.snapshot.is_none() {
                 await_no_writer(&moves, &names).await?;
@@ -141,17 +152,17 @@ pub(super) async fn send(
             let (sender, runtime, names) = (Arc::clone(&sender), Arc::clone(&host.runtime), names.clone());
             let mut running = std::pin::pin!(blocking(move || match order.snapshot {
                 Some(snapshot) if pass != Pass::Live =>
-                    volume_snapshots::final_pass(&runtime, &mut sender.lock(), &names, snapshot),
+                    volume_snapshots::final_pass(&runtime, &mut sender.lock(), &names, snapshot, pause),
                 _ => Ok(sender.lock().pass(pass).map(|_| Duration::ZERO)?),
             }));
             let paused = loop {
                 match tokio::time::timeout(PROGRESS_INTERVAL, &mut running).await {
                     Ok(result) => break result?,
-                    Err(_) => report(done, Duration::ZERO).await,
+                    Err(_) => report(done, Duration::ZERO, wire::PauseStep::Unspecified).await,
                 }
             };
             if pass != Pass::Live {
-                report(done + 1, paused).await;
+                report(done + 1, paused, wire::PauseStep::Unspecified).await;
                 break;
             }
         }

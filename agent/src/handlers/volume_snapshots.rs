@@ -26,14 +26,35 @@ pub(super) async fn inspect(runtime: &LinuxRuntime, place: wire::VolumePlace, an
     Ok(())
 }
 
+/// The step that a chunk of the leader's request names. Any other chunk requests a pass.
+pub(super) fn pause_step(chunk: &[u8]) -> Option<wire::PauseStep> {
+    wire::PauseStep::from_str_name(str::from_utf8(chunk).ok()?)
+}
+
+/// Begins or continues a pause, up to this step. Blocks.
+pub(super) fn advance_pause(
+    runtime: &LinuxRuntime,
+    volumes: &[VolumeName],
+    order: wire::SnapshotOrder,
+    pause: Option<SnapshotPause>,
+    step: wire::PauseStep,
+) -> Result<SnapshotPause, PauseError> {
+    let pause = match pause {
+        Some(pause) => pause,
+        None => runtime.prepare_pause(volumes.to_vec(), Duration::from_millis(order.max_pause_ms))?,
+    };
+    if step == wire::PauseStep::Freeze { pause.freeze() } else { Ok(pause) }
+}
+
 /// Runs the final pass while the writers are frozen, and returns for how long they were. Blocks.
 pub(super) fn final_pass(
     runtime: &LinuxRuntime,
     sender: &mut Sender,
     volumes: &[VolumeName],
     order: wire::SnapshotOrder,
+    pause: Option<SnapshotPause>,
 ) -> Result<Duration, Failure> {
-    let mut pause = Some(runtime.pause_writers(volumes.to_vec(), Duration::from_millis(order.max_pause_ms))?);
+    let mut pause = Some(advance_pause(runtime, volumes, order, pause, wire::PauseStep::Freeze)?);
     let mut paused = Ok(Duration::ZERO);
     let mut thaw = || {
         if let Some(result) = pause.take().map(SnapshotPause::end) {

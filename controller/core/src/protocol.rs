@@ -151,6 +151,9 @@ pub const PROXY: u32 = 9;
 /// The version that added the creators of plain containers, volumes and image tags.
 pub const CREATORS: u32 = 9;
 
+/// The version that added `x-snapshots` for a whole stack, exempt volumes, and snapshots of several groups at one moment.
+pub const STACK_SNAPSHOTS: u32 = 9;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {

@@ -102,7 +102,7 @@ pub use self::{
         SuppliedCertificate, Validity, acme_file,
     },
     slots::{Tasks, has_short_history, sticky_node},
-    snapshots::{MissedSnapshots, SnapshotStep},
+    snapshots::{MissedSnapshots, ProtectedVolume, SnapshotStep},
     stable_addresses::{Reservation, Reservations},
     timeline::{Forgotten, Pack, Timeline},
     usage::{VolumeUse, VolumeUsers},
@@ -246,6 +246,9 @@ pub struct Service {
     /// Where its last specs that have worked listened, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub past_listeners: Vec<listeners::PastListeners>,
+    /// `x-snapshots` at the top of the file that last applied it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshots: Option<roster_model::spec::SnapshotPolicy>,
 }
 
 /// A job's position in its schedule.
@@ -304,6 +307,7 @@ impl Service {
             image_architectures: BTreeMap::new(),
             preparations: OrdMap::new(),
             past_listeners: Vec::new(),
+            snapshots: None,
         }
     }
 

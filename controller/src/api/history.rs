@@ -47,9 +47,12 @@ pub(super) fn earlier(state: &ClusterState, earlier: &wire::EarlierStack) -> Res
         Status::failed_precondition(format!("{file} of revision {} is gone: apply a file that has it", found.number))
     })?;
     // `x-snapshots` is often added together with the risky change that is now rolled back.
+    stack.snapshots = state.stack_snapshot_policy(&name).or(stack.snapshots);
     for (name, spec) in stack.volumes.iter_mut().filter(|(_, spec)| spec.is_own_directory()) {
-        let mut volumes = state.volumes.values().filter(|volume| name.matches(&volume.name));
-        spec.snapshots = volumes.find_map(|volume| volume.spec.snapshots).or(spec.snapshots);
+        let mut present = state.volumes.values().filter(|volume| name.matches(&volume.name)).map(|volume| &volume.spec);
+        if let Some(present) = present.find(|present| present.snapshots.is_some() || present.no_snapshots) {
+            (spec.snapshots, spec.no_snapshots) = (present.snapshots, present.no_snapshots);
+        }
     }
     Ok((stack, found.number))
 }
@@ -79,6 +82,7 @@ pub(super) fn compare(
         networks: network_differences(&was.networks, &is.networks),
         files: file_differences(was.files, &is.files),
         snapshots: Vec::new(),
+        coverage: Default::default(),
         stack: name.clone(),
     };
     Ok(wire::CompareRevisionsResponse { before: before.number, after: after.number, changes: Some(plan.into()) })

@@ -34,6 +34,7 @@ pub(super) fn select(mut stack: StackSpec, names: &[String], prune: bool) -> Res
 /// The whole stack after this part of it has been applied.
 pub(super) fn completed(state: &ClusterState, part: StackSpec) -> StackSpec {
     let mut stack = whole_stack(state, &part.name, part.services, &part.volumes);
+    stack.snapshots = part.snapshots;
     stack.networks.extend(part.networks);
     stack.volumes.extend(part.volumes);
     stack.files.extend(part.files);
@@ -51,6 +52,7 @@ pub(super) fn whole_stack(
     let services =
         others.map(|other| (other.id.name.clone(), history::without_revisions(other.spec.clone()))).chain(specs);
     let mut stack = StackSpec::of_services(stack_name.clone(), services.collect_map());
+    stack.snapshots = state.stack_snapshot_policy(stack_name);
     let owner = Some(stack_name);
     let networks = state.networks.values().filter(|network| network.stack.as_ref() == owner);
     stack.networks = networks.map(|network| (network.name.clone(), network.spec.clone())).collect_map();

@@ -50,6 +50,7 @@ impl Api {
             knows_services: true,
             knows_snapshots: true,
             knows_proxy: true,
+            knows_stack_snapshots: true,
         })
     }
 

@@ -67,6 +67,10 @@ pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result
     if stack.volumes.values().any(|volume| volume.snapshots.is_some()) {
         all_know(state, SNAPSHOTS, "does not know `x-snapshots`")?;
     }
+    if stack.snapshots.is_some() || stack.volumes.values().any(|volume| volume.no_snapshots) {
+        let protocol = roster_controller_core::protocol::STACK_SNAPSHOTS;
+        all_know(state, protocol, "knows neither `x-snapshots` at the top of a file nor `x-snapshots: false`")?;
+    }
     for (name, spec) in &mut stack.services {
         if !spec.volume_pins.is_empty() {
             all_know(state, WRITTEN_VOLUMES, "does not know `x-pin` on an anonymous volume")?;

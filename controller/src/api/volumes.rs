@@ -7,6 +7,7 @@ mod import_order;
 mod import_target;
 mod moves;
 mod project_files;
+mod revision_data;
 mod snapshots;
 mod view;
 
@@ -148,6 +149,10 @@ impl Volumes for Api {
             return Err(AskErrors(errors).into());
         }
         anonymous::forget(&self.cluster, &unrecorded).await?;
+        // With `force`, the data may have been lost, and the snapshots are all that is left of it.
+        if !force {
+            anonymous::discard_snapshots(&self.cluster, &unrecorded).await?;
+        }
         if !gone.is_empty() {
             version = self
                 .cluster
@@ -187,7 +192,7 @@ impl Volumes for Api {
     }
 
     async fn revision_snapshots(&self, request: Request<wire::EarlierStack>) -> Reply<wire::RevisionSnapshotsResponse> {
-        snapshots::for_revision(self, request.get_ref()).await.map(Response::new)
+        revision_data::find(self, request.get_ref()).await.map(Response::new)
     }
 
     async fn export(&self, request: Request<wire::ExportVolumeRequest>) -> Reply<Self::ExportStream> {

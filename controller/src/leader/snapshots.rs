@@ -2,35 +2,30 @@
 //! complete snapshot.
 
 mod attempt;
+mod group;
+mod moment;
 mod schedule;
+mod scheduled;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
+use std::{collections::BTreeSet, slice, sync::Arc, time::Duration};
+
+use roster_controller_core::{
+    protocol::STACK_SNAPSHOTS,
+    state::{ClusterState, CopyReason, SnapshotStep, VolumeCopy, command::Command},
 };
-
-use futures::{StreamExt, stream::FuturesUnordered};
-use roster_controller_core::state::{ClusterState, CopyReason, SnapshotStep, VolumeCopy, command::Command};
-use roster_controller_planner::VolumeGroup;
-use roster_model::{collect::CollectBTree, id::VolumeName, report::CopyRole, time::Timestamp};
+use roster_model::{collect::CollectBTree, id::VolumeName, report::CopyRole};
 use roster_proto::wire;
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep},
-};
+use tokio::{sync::watch, time::sleep};
 
-use self::attempt::Attempt;
-use super::{Stopped, volume_copies, volume_transfer::Failure, whenever_leading};
+pub(crate) use self::group::SnapshotRequest;
+use self::group::{Group, GroupFailure};
+use super::{volume_copies, volume_transfer::Failure, whenever_leading};
 use crate::{
     cluster::{ChangeError, Cluster},
     dispatch::broker::Broker,
 };
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Limits the load on disks and links when many volumes are due at once.
-const MAX_SCHEDULED: usize = 4;
-/// A requested snapshot is tried this often, because a container that restarts during the last pass makes it fail.
+/// A snapshot is tried this often, because a container that restarts during the last pass makes it fail.
 const ATTEMPTS: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -42,15 +37,10 @@ pub struct Snapshots {
     busy: watch::Sender<BTreeSet<VolumeName>>,
 }
 
-#[derive(Debug)]
-pub(crate) struct SnapshotRequest {
-    pub volume: VolumeName,
-    pub reason: CopyReason,
-    pub label: Option<String>,
-    /// The time of the revision that ends with this snapshot.
-    pub revision: Option<Timestamp>,
-    /// Replaces that of the volumes' policies.
-    pub max_pause: Option<Duration>,
+struct Taken {
+    /// For each group. Those after a failure are tried only by the schedule.
+    results: Vec<Result<wire::SnapshotResponse, Failure>>,
+    why_not_simultaneous: Option<String>,
 }
 
 /// Keeps other attempts away from the volumes until it is dropped.
@@ -72,100 +62,87 @@ impl Snapshots {
 
     /// Runs whenever this controller is the leader, until the store stops.
     pub async fn run(self: Arc<Self>) {
-        whenever_leading(&self.cluster, || self.lead()).await;
-    }
-
-    async fn lead(&self) -> Result<(), Stopped> {
-        let (mut states, mut running) = (self.cluster.watch(), FuturesUnordered::new());
-        // `None` while the attempt runs.
-        let mut last_attempts: BTreeMap<VolumeName, Option<Instant>> = BTreeMap::new();
-        loop {
-            let state = states.borrow_and_update().clone();
-            if running.is_empty() && !has_work(&state) {
-                states.changed().await.map_err(|_| Stopped)?;
-            }
-            last_attempts.retain(|name, _| state.volumes.contains_key(name));
-            for name in schedule::due(&state, self.cluster.now()) {
-                let delay = schedule::retry_delay(&state, name);
-                let may_begin =
-                    last_attempts.get(name).is_none_or(|ended| ended.is_some_and(|at| at.elapsed() >= delay));
-                if may_begin && running.len() < MAX_SCHEDULED {
-                    last_attempts.insert(name.clone(), None);
-                    running.push(self.take_scheduled(name.clone()));
-                }
-            }
-            let idle = incoming(&state).filter(|copy| !self.busy.borrow().contains(&copy.of));
-            if let Some(lock) = self.try_lock(idle.map(|copy| copy.of.clone()).collect_set())
-                && let Err(error) = self.abort_incoming(&lock).await
-            {
-                tracing::warn!(%error, "cannot give up an interrupted snapshot; trying again");
-            }
-            tokio::select! {
-                Some(name) = running.next() => {
-                    last_attempts.insert(name, Some(Instant::now()));
-                }
-                () = sleep(CHECK_INTERVAL) => {}
-            }
-        }
-    }
-
-    /// Returns the volume's name.
-    async fn take_scheduled(&self, volume: VolumeName) -> VolumeName {
-        let request = SnapshotRequest {
-            volume: volume.clone(),
-            reason: CopyReason::Schedule,
-            label: None,
-            revision: None,
-            max_pause: None,
-        };
-        let is_due = || schedule::due(&self.cluster.read(), self.cluster.now()).contains(&&volume);
-        let result = match self.lock(&volume).await {
-            // The attempt that it has waited for may have included this volume.
-            Ok(_) if !is_due() => Ok(()),
-            Ok(lock) => self.attempt(&request, &lock).await.map(drop),
-            Err(failure) => Err(failure),
-        };
-        if let Err(failure) = result {
-            tracing::warn!(%volume, "a scheduled snapshot has failed: {failure}");
-            if let Err(error) =
-                self.step(SnapshotStep::Miss { volume: volume.clone(), cause: failure.to_string() }).await
-            {
-                tracing::warn!(%volume, %error, "cannot record a missed snapshot");
-            }
-        }
-        volume
+        whenever_leading(&self.cluster, || scheduled::lead(&self)).await;
     }
 
     /// Dropping the future cancels the snapshot.
-    pub(crate) async fn take(&self, request: &SnapshotRequest) -> Result<wire::SnapshotResponse, Failure> {
-        let lock = self.lock(&request.volume).await?;
-        for _ in 1..ATTEMPTS {
-            match self.attempt(request, &lock).await {
-                Err(Failure::Transient(_)) => sleep(RETRY_DELAY).await,
-                result => return result,
+    pub(crate) async fn take(&self, request: &SnapshotRequest) -> Result<wire::SnapshotResponse, GroupFailure> {
+        let (_lock, groups) = self.lock(request).await?;
+        let Taken { results, why_not_simultaneous } = self.take_groups(request, &groups).await;
+        let mut responses = Vec::new();
+        for (group, result) in groups.into_iter().zip(results) {
+            responses.push(result.map_err(|failure| GroupFailure { volume: group.name, failure })?);
+        }
+        let mut responses = responses.into_iter();
+        let first = responses.next().unwrap_or_default();
+        Ok(wire::SnapshotResponse { other_groups: responses.collect(), why_not_simultaneous, ..first })
+    }
+
+    /// Takes the groups at one moment, or else one after another. The caller has locked them.
+    async fn take_groups(&self, request: &SnapshotRequest, groups: &[Group]) -> Taken {
+        let mut taken = Taken { results: Vec::new(), why_not_simultaneous: None };
+        if groups.len() > 1 {
+            let supported = moment::check_support(&self.cluster.read(), groups);
+            let together = match supported {
+                Ok(()) => self.attempts(request, groups, ATTEMPTS).await,
+                Err(failure) => Err(failure),
+            };
+            match together {
+                Ok(responses) => return Taken { results: responses.into_iter().map(Ok).collect(), ..taken },
+                Err(failure) => taken.why_not_simultaneous = Some(failure.to_string()),
             }
         }
-        self.attempt(request, &lock).await
+        // The schedule has its own retries.
+        let is_scheduled = request.reason == CopyReason::Schedule;
+        for group in groups {
+            match self.attempts(request, slice::from_ref(group), if is_scheduled { 1 } else { ATTEMPTS }).await {
+                Ok(responses) => taken.results.extend(responses.into_iter().map(Ok)),
+                Err(failure) if is_scheduled => taken.results.push(Err(failure)),
+                Err(failure) => {
+                    taken.results.push(Err(failure));
+                    return taken;
+                }
+            }
+        }
+        if let Some(cause) = taken.why_not_simultaneous.clone()
+            && self.cluster.read().controllers_support(STACK_SNAPSHOTS)
+            && let Err(error) = self.step(SnapshotStep::NoteSeparate { volume: groups[0].name.clone(), cause }).await
+        {
+            tracing::warn!(%error, "cannot record that snapshots are not of one moment");
+        }
+        taken
     }
 
-    async fn attempt(
+    async fn attempts(
         &self,
         request: &SnapshotRequest,
-        lock: &GroupLock<'_>,
-    ) -> Result<wire::SnapshotResponse, Failure> {
-        self.abort_incoming(lock).await?;
-        // Deleting the copies of a failed attempt frees their names and their space.
-        volume_copies::settle(&self.cluster, &self.broker, |copy| lock.volumes.contains(&copy.of)).await;
-        let result = Attempt::inspect(self, request, lock).await?.run().await;
-        self.abort_incoming(lock).await?;
-        result
+        groups: &[Group],
+        mut attempts_left: u32,
+    ) -> Result<Vec<wire::SnapshotResponse>, Failure> {
+        let volumes = groups.iter().flat_map(|group| &group.volumes).cloned().collect_set();
+        let mut may_reuse = true;
+        loop {
+            self.abort_incoming(&volumes).await?;
+            // Deleting the copies of a failed attempt frees their names and their space.
+            volume_copies::settle(&self.cluster, &self.broker, |copy| volumes.contains(&copy.of)).await;
+            let result = moment::take(self, request, groups, may_reuse).await;
+            self.abort_incoming(&volumes).await?;
+            attempts_left -= 1;
+            match result {
+                Err(Failure::Transient(_)) if attempts_left > 0 => sleep(RETRY_DELAY).await,
+                result => return result,
+            }
+            // A group that seemed unchanged may be written to again, unless it is frozen with the others.
+            may_reuse = groups.len() == 1;
+        }
     }
 
-    async fn lock(&self, volume: &VolumeName) -> Result<GroupLock<'_>, Failure> {
+    async fn lock(&self, request: &SnapshotRequest) -> Result<(GroupLock<'_>, Vec<Group>), GroupFailure> {
         let mut busy = self.busy.subscribe();
         loop {
-            if let Some(lock) = self.try_lock(VolumeGroup::in_place(&self.cluster.read(), volume)?.volumes) {
-                return Ok(lock);
+            let groups = request.groups(&self.cluster.read())?;
+            if let Some(lock) = self.try_lock(groups.iter().flat_map(|group| &group.volumes).cloned().collect_set()) {
+                return Ok((lock, groups));
             }
             busy.changed().await.expect("`self` has the sender");
         }
@@ -182,10 +159,10 @@ impl Snapshots {
         is_locked.then(|| GroupLock { busy: &self.busy, volumes })
     }
 
-    async fn abort_incoming(&self, lock: &GroupLock<'_>) -> Result<(), Failure> {
+    async fn abort_incoming(&self, volumes: &BTreeSet<VolumeName>) -> Result<(), Failure> {
         let state = self.cluster.read();
         let copies =
-            incoming(&state).filter(|copy| lock.volumes.contains(&copy.of)).map(|copy| copy.name.clone()).collect_set();
+            incoming(&state).filter(|copy| volumes.contains(&copy.of)).map(|copy| copy.name.clone()).collect_set();
         if copies.is_empty() { Ok(()) } else { self.step(SnapshotStep::Abort { copies }).await }
     }
 
@@ -200,8 +177,4 @@ impl Snapshots {
 
 fn incoming(state: &ClusterState) -> impl Iterator<Item = &Arc<VolumeCopy>> {
     state.volume_copies.values().filter(|copy| copy.role == CopyRole::Incoming && copy.reason.is_snapshot())
-}
-
-fn has_work(state: &ClusterState) -> bool {
-    incoming(state).next().is_some() || state.volumes.values().any(|volume| volume.spec.snapshots.is_some())
 }

@@ -118,6 +118,17 @@ impl Transfer {
         Ok(self.last_pass < SHORT_PASS || self.last_pass > previous / 3 * 2 || self.passes >= MAX_LIVE_PASSES)
     }
 
+    /// Returns once the sender has completed this step before a snapshot's final pass.
+    pub(super) async fn pause(&mut self, step: wire::PauseStep) -> Result<(), Failure> {
+        _ = self.pass_requests.send(Bytes::from_static(step.as_str_name().as_bytes())).await;
+        while let Some(Reply::Progress(progress)) = next(&mut self.sender).await? {
+            if progress.pause_step() == step {
+                return Ok(());
+            }
+        }
+        Err(unexpected(self.sender.node()))
+    }
+
     /// Returns once the receiver has the final data on disk.
     pub(super) async fn final_pass(mut self, on_progress: impl FnMut(wire::SendProgress)) -> Result<(), Failure> {
         _ = self.pass_requests.finish().await;

@@ -71,15 +71,13 @@ pub(super) fn encode(
     });
     gauges("service_last_recovery_seconds", "Duration of the latest recovery from a failure", phases.collect())?;
 
-    let (users, mut missed, mut ages) = (state.volume_users(), Vec::new(), Vec::new());
-    for (name, volume) in &state.volumes {
-        if volume.spec.snapshots.is_some() && !users.get(name).is_empty() {
-            let labels = vec![("volume", name.to_string())];
-            missed.push((labels.clone(), volume.missed_snapshots.as_ref().map_or(0, |missed| missed.count).into()));
-            ages.extend(
-                state.automatic_snapshots(name).first().map(|copy| (labels, clock.now.since(copy.since).as_secs_f64())),
-            );
-        }
+    let (mut missed, mut ages) = (Vec::new(), Vec::new());
+    for name in state.protected_volumes().into_iter().map(|volume| volume.name) {
+        let labels = vec![("volume", name.to_string())];
+        missed.push((labels.clone(), state.missed_snapshots(name).map_or(0, |missed| missed.count).into()));
+        ages.extend(
+            state.automatic_snapshots(name).first().map(|copy| (labels, clock.now.since(copy.since).as_secs_f64())),
+        );
     }
     gauges("volume_missed_snapshots", "Failed attempts since the volume's last snapshot", missed)?;
     gauges("volume_snapshot_age_seconds", "Age of the volume's last automatic snapshot", ages)?;

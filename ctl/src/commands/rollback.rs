@@ -29,6 +29,7 @@ pub(super) async fn run(args: Rollback, client: &mut Client, options: &ConnectOp
     let mut earlier = wire::EarlierStack { stack: stack.clone(), revision: args.revision.unwrap_or_default() };
     let transport = roster_client::connected(options).await?;
     let (mut volumes, mut reverts) = (roster_client::volumes_over(transport.clone()), Vec::new());
+    let mut staying = Vec::new();
     if args.data {
         let found = volumes
             .revision_snapshots(earlier.clone())
@@ -39,12 +40,14 @@ pub(super) async fn run(args: Rollback, client: &mut Client, options: &ConnectOp
         for snapshot in found.snapshots {
             reverts.push(revert::plan(&mut volumes, snapshot).await?);
         }
-        for name in found.other_volumes {
-            notice::warn(&format!("volume {name} has no snapshot from that revision, and keeps its present data"));
-        }
+        staying.extend(found.other_volumes.iter().map(|name| format!("volume {name}")));
+        staying.extend(found.bind_mounts.iter().map(|path| format!("the bind mount {path}")));
     }
     let (revision, wanted) = (earlier.revision, Wanted::Earlier(earlier));
     let mut effects: String = reverts.iter().map(|planned| revert::effect(planned) + "\n").collect();
+    for data in &staying {
+        effects += &format!("No snapshot of revision {revision} has {data}, which keeps its present data.\n");
+    }
     effects += &format!("All of stack {stack} stops, and starts again as revision {revision}.");
     if args.dry_run {
         let plan = request_plan(client, &wanted, args.prune).await?;
@@ -66,6 +69,9 @@ pub(super) async fn run(args: Rollback, client: &mut Client, options: &ConnectOp
         }
         confirm(&args.sure, &effects)?;
         anstream::eprintln!("returning stack {stack} to the code and data of revision {revision}");
+        if !staying.is_empty() {
+            notice::warn(&format!("this data does not return: {}", staying.join(", ")));
+        }
         let reverted = tokio::select! {
             reverted = stop_and_revert(&stack, &reverts, options) => reverted,
             Ok(()) = tokio::signal::ctrl_c() => Ok(Outcome::Detached),

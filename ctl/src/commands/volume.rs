@@ -187,7 +187,7 @@ async fn snapshot(
     client: &mut Volumes,
 ) -> Result<(), Error> {
     let max_pause_ms = max_pause.map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
-    let request = wire::SnapshotRequest { volume: volume.clone(), label, stack: None, max_pause_ms };
+    let request = wire::SnapshotRequest { volume: volume.clone(), label, max_pause_ms, ..Default::default() };
     let taken = client.snapshot(request).await.map_err(|status| unknown(status, "take snapshots"))?.into_inner();
     anstream::eprintln!("{}", volumes::snapshot(&taken));
     match taken.snapshots.get(&volume) {

@@ -6,7 +6,7 @@ use anstyle::Style;
 use roster_model::{
     id::{NodeId, Slot},
     report::{FieldChange, ServiceAction, ServicePlan, SlotAction, SlotPlan, StackPlan, VolumePin},
-    spec::docker_api::Access,
+    spec::{SnapshotPolicy, docker_api::Access},
     time::Timestamp,
 };
 
@@ -39,16 +39,24 @@ pub(super) fn beside(out: &mut String, plan: &StackPlan) {
         let word = if file.action == ServiceAction::Update { "changed" } else { word };
         let _ = writeln!(out, "{style}{sign} {}{style:#}  {word}", file.file);
     }
+    let coverage = &plan.coverage;
+    if let Some(change) = coverage.change() {
+        snapshot_change(out, &format!("stack {}", plan.stack), [coverage.before, coverage.after], &change);
+    }
     for snapshots in &plan.snapshots {
         if let Some(change) = snapshots.change() {
-            let (sign, _, style) = mark(match (snapshots.before, snapshots.after) {
-                (None, _) => ServiceAction::Create,
-                (_, None) => ServiceAction::Remove,
-                _ => ServiceAction::Update,
-            });
-            let _ = writeln!(out, "{style}{sign} snapshots of {}{style:#}  {change}", snapshots.volume);
+            snapshot_change(out, snapshots.volume.as_str(), [snapshots.before, snapshots.after], &change);
         }
     }
+}
+
+fn snapshot_change(out: &mut String, subject: &str, policies: [Option<SnapshotPolicy>; 2], change: &str) {
+    let (sign, _, style) = mark(match policies {
+        [None, _] => ServiceAction::Create,
+        [_, None] => ServiceAction::Remove,
+        _ => ServiceAction::Update,
+    });
+    let _ = writeln!(out, "{style}{sign} snapshots of {subject}{style:#}  {change}");
 }
 
 pub fn plan(plan: &StackPlan, now: Timestamp) -> String {
@@ -105,9 +113,12 @@ fn with_services(plan: &StackPlan, services: &[ServicePlan], now: Timestamp) -> 
     if let Some(new) = plan.snapshots.iter().find(|snapshots| snapshots.before.or(snapshots.after).is_none()) {
         let _ = writeln!(
             out,
-            "{FAINT}Volume {} gets no snapshots; `x-snapshots: 1h` on it takes one every hour.{FAINT:#}",
+            "{FAINT}Volume {} gets no snapshots; `x-snapshots: 1h` at the top of the file takes one every hour.{FAINT:#}",
             new.volume
         );
+    }
+    for gap in plan.coverage.gaps.iter().filter(|_| plan.changes_anything()) {
+        let _ = writeln!(out, "Snapshots do not cover {gap}.");
     }
     // An apply that changes nothing still ends the backoff of a replica.
     let mut slots = plan.services.iter().flat_map(|service| &service.slots);

@@ -273,6 +273,7 @@ fn replicas_with_a_gap_between_their_numbers_get_separate_lines() {
     };
     let stack = StackPlan {
         snapshots: vec![],
+        coverage: Default::default(),
         stack: "hello".parse().unwrap(),
         base: Version(7),
         services: vec![service],
@@ -306,6 +307,7 @@ fn a_volume_of_one_replica_does_not_pin_the_others() {
     }];
     let stack = StackPlan {
         snapshots: vec![],
+        coverage: Default::default(),
         stack: "shop".parse().unwrap(),
         base: Version(1),
         networks: vec![],
@@ -329,6 +331,7 @@ fn a_plan_tells_fields_and_slots() {
     stuck.cause = Some(Cause::NoNode { rejections: vec![] });
     let stack = StackPlan {
         snapshots: vec![],
+        coverage: Default::default(),
         stack: "hello".parse().unwrap(),
         base: Version(7),
         networks: vec![],

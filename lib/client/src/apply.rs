@@ -1,6 +1,6 @@
 //! Plans and applies a stack. Every command and the web page use [`Apply`], so that all have the same protections.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use roster_model::{
     id::Version,
@@ -63,6 +63,14 @@ pub async fn request_plan(client: &mut Client, wanted: &Wanted, prune: bool) -> 
     {
         let message =
             "the controller runs an earlier release, which knows neither `x-balance` nor `x-route`: upgrade it first";
+        return Err(tonic::Status::failed_precondition(message).into());
+    }
+    if let Wanted::File(stack) | Wanted::Services(stack, _) = wanted
+        && (stack.snapshots.is_some() || stack.volumes.values().any(|volume| volume.no_snapshots))
+        && !response.knows_stack_snapshots
+    {
+        let message = "the controller runs an earlier release, which knows neither `x-snapshots` at the top of a file \
+                       nor `x-snapshots: false`: upgrade it first";
         return Err(tonic::Status::failed_precondition(message).into());
     }
     let mut plan: StackPlan = response.plan.unwrap_or_default().try_into()?;
@@ -197,27 +205,37 @@ impl<'a> Apply<'a> {
 async fn take_snapshots(transport: &Transport, plan: &StackPlan, observer: &mut impl Observer) -> Result<(), Error> {
     observer.before_snapshots();
     let mut client = crate::volumes_over(transport.clone());
-    let mut volumes: Vec<_> = plan.volumes_to_snapshot().collect();
-    // The shortest pause of a group applies to all its volumes.
-    volumes.sort_by_key(|(_, policy)| policy.max_pause);
-    let mut covered = BTreeSet::new();
-    for (volume, policy) in volumes {
-        if covered.contains(volume.as_str()) {
-            continue;
-        }
-        let max_pause_ms = u64::try_from(policy.max_pause.as_millis()).ok();
+    let mut max_pauses = BTreeMap::new();
+    for (volume, policy) in plan.volumes_to_snapshot() {
+        max_pauses.insert(volume.to_string(), u64::try_from(policy.max_pause.as_millis()).unwrap_or(u64::MAX));
+    }
+    // A controller before 0.6.0 takes one group for each request, with the pause of the first volume.
+    while let Some((volume, max_pause_ms)) = max_pauses.iter().min_by_key(|(_, max_pause_ms)| **max_pause_ms) {
+        let volume = volume.clone();
         let request = wire::SnapshotRequest {
-            volume: volume.to_string(),
+            volume: volume.clone(),
             label: None,
             stack: Some(plan.stack.to_string()),
-            max_pause_ms,
+            max_pause_ms: Some(*max_pause_ms),
+            more_volumes: max_pauses.keys().filter(|other| **other != volume).cloned().collect(),
+            max_pause_ms_by_volume: max_pauses.clone(),
         };
         let taken = client.snapshot(request).await.map_err(|status| {
             let advice = "Nothing was applied. With --no-snapshot, rctl continues without a snapshot.";
             tonic::Status::new(status.code(), format!("{}\n{advice}", status.message()))
-        })?;
-        observer.after_snapshot(taken.get_ref());
-        covered.extend(taken.into_inner().snapshots.into_keys());
+        });
+        let mut taken = taken?.into_inner();
+        let other_groups = std::mem::take(&mut taken.other_groups);
+        max_pauses.remove(&volume);
+        for group in other_groups.iter().chain([&taken]) {
+            max_pauses.retain(|name, _| !group.snapshots.contains_key(name));
+        }
+        if !max_pauses.is_empty() {
+            taken.why_not_simultaneous = Some("the controller needs an upgrade for that".to_owned());
+        }
+        for group in other_groups.iter().chain([&taken]) {
+            observer.after_snapshot(group);
+        }
     }
     Ok(())
 }

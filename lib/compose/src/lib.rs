@@ -330,7 +330,7 @@ fn stack(model: &Model, options: &Options, diagnostics: &mut Diagnostics) -> Opt
     build::check(&mut context, &model.root, &services, &model.left_out, &mut images.builds);
     let disabled = profiles::disabled(&mut context, &model.root, &model.left_out);
     let disabled_services = disabled.into_iter().filter(|name| !services.contains_key(name)).collect();
-    Some((StackSpec { name, services, networks, volumes, files, disabled_services }, images))
+    Some((StackSpec { name, services, networks, volumes, files, disabled_services, snapshots: None }, images))
 }
 
 /// The variables of the process and of the project's `.env`, which those in `given` override.

@@ -150,7 +150,7 @@ fn volume(context: &mut Context<'_>, entry: &Entry, stack: &StackName) -> Option
     }
     let file_system = fields.get("driver_opts").and_then(|node| file_system(context, node));
     let labels = fields.get("labels").map(|node| deploy::labels(context, node)).unwrap_or_default();
-    Some((name, VolumeSpec { file_system, labels, external, snapshots }))
+    Some((name, VolumeSpec { file_system, labels, external, snapshots, no_snapshots: false }))
 }
 
 /// Validates a name, and removes the spaces that Go's templates allow inside the braces.

@@ -24,6 +24,12 @@ pub struct PlanView {
     /// The changes of `x-snapshots`, by volume.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub snapshots: BTreeMap<String, String>,
+    /// The change of `x-snapshots` at the top of the file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stack_snapshots: Option<String>,
+    /// The data that the stack's snapshots leave out.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub without_snapshots: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -63,6 +69,8 @@ impl From<&StackPlan> for PlanView {
             services: plan.services.iter().map(ServicePlanView::from).collect(),
             networks: plan.networks.clone(),
             files: plan.files.clone(),
+            stack_snapshots: plan.coverage.change(),
+            without_snapshots: plan.coverage.gaps.clone(),
             snapshots: plan
                 .snapshots
                 .iter()

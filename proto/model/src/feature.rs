@@ -71,6 +71,8 @@ pub enum Feature {
     SentFiles,
     /// Fetching images from other nodes, and updating the images that their names refer to. No spec requires it.
     SharedImages,
+    /// Freezing a snapshot's writers at the same time as other nodes. No spec requires it.
+    SimultaneousSnapshots,
     /// Taking and restoring snapshots of volumes. No spec requires it.
     Snapshots,
     /// Listing, comparing and reading project files. No spec requires it.
@@ -95,7 +97,7 @@ pub enum Feature {
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 42] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
@@ -129,6 +131,7 @@ impl Feature {
         Self::Secrets,
         Self::SentFiles,
         Self::SharedImages,
+        Self::SimultaneousSnapshots,
         Self::Snapshots,
         Self::VolumeFiles,
         Self::VolumeIdentity,
@@ -175,6 +178,7 @@ impl Feature {
             Self::SentFiles => "sent_files",
             Self::SharedImages => "shared_images",
             Self::ImageIds => "image_ids",
+            Self::SimultaneousSnapshots => "simultaneous_snapshots",
             Self::Snapshots => "snapshots",
             Self::VolumeFiles => "volume_files",
             Self::VolumeIdentity => "volume_identity",

@@ -226,6 +226,33 @@ pub struct StackPlan {
     /// The volumes that have `x-snapshots` before or after an apply, and the new ones that could have it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub snapshots: Vec<SnapshotPlan>,
+    #[serde(default, skip_serializing_if = "SnapshotCoverage::is_empty")]
+    pub coverage: SnapshotCoverage,
+}
+
+/// What snapshots protect of a whole stack.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotCoverage {
+    /// `x-snapshots` at the top of the file, before and after an apply.
+    pub before: Option<SnapshotPolicy>,
+    pub after: Option<SnapshotPolicy>,
+    /// If the stack has any snapshots: the data that they leave out, each with the way to cover it.
+    pub gaps: Vec<String>,
+}
+
+impl SnapshotCoverage {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Describes the change of the policy, if there is one.
+    pub fn change(&self) -> Option<String> {
+        match self.after {
+            _ if self.after == self.before => None,
+            Some(policy) => Some(policy.to_string()),
+            None => Some("turned off".to_owned()),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -365,7 +392,9 @@ pub enum SlotAction {
 
 impl StackPlan {
     pub fn changes_anything(&self) -> bool {
-        self.affects_services() || self.snapshots.iter().any(|plan| plan.before != plan.after)
+        self.affects_services()
+            || self.coverage.before != self.coverage.after
+            || self.snapshots.iter().any(|plan| plan.before != plan.after)
     }
 
     /// The volumes that need a snapshot before the plan is applied.

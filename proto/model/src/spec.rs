@@ -77,6 +77,10 @@ pub struct StackSpec {
     /// Services of the file whose profiles are not active. They are neither applied nor pruned.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disabled_services: Vec<ServiceName>,
+    /// `x-snapshots` at the top of the file, for anonymous volumes and stored directories. Named volumes have their own
+    /// copy of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshots: Option<SnapshotPolicy>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -559,6 +563,7 @@ impl StackSpec {
             volumes: BTreeMap::new(),
             files: BTreeMap::new(),
             disabled_services: Vec::new(),
+            snapshots: None,
         }
     }
 }

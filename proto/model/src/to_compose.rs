@@ -108,7 +108,7 @@ fn volume(stack: &str, name: &VolumeName, view: Option<&VolumeView>) -> Value {
     let Some(view) = view.filter(|view| view.stack.as_ref().is_some_and(|owner| owner.as_str() == stack)) else {
         return if name.is_template() { json!({"name": name}) } else { external(name.as_str()) };
     };
-    let VolumeSpec { file_system, labels, external: _, snapshots } = &view.spec;
+    let VolumeSpec { file_system, labels, external: _, snapshots, no_snapshots } = &view.spec;
     let policy = |SnapshotPolicy { every, keep, max_pause }| {
         let [every, max_pause] = [every, max_pause].map(|duration| format!("{}s", duration.as_secs_f64()));
         json!({"every": every, "keep": keep, "max_pause": max_pause})
@@ -118,7 +118,7 @@ fn volume(stack: &str, name: &VolumeName, view: Option<&VolumeView>) -> Value {
         ("name", name.as_str().into()),
         ("driver_opts", file_system.as_ref().map(options).into()),
         ("labels", json!(labels)),
-        ("x-snapshots", snapshots.map(policy).into()),
+        ("x-snapshots", snapshots.map(policy).or(no_snapshots.then_some(Value::Bool(false))).into()),
     ])
 }
 

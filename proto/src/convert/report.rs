@@ -199,6 +199,7 @@ impl From<StackPlan> for wire::StackPlan {
             networks: plan.networks.into_iter().map(Into::into).collect(),
             files: plan.files.into_iter().map(Into::into).collect(),
             snapshots: plan.snapshots.into_iter().map(Into::into).collect(),
+            coverage: Some(plan.coverage.into()),
         }
     }
 }
@@ -213,6 +214,7 @@ impl TryFrom<wire::StackPlan> for StackPlan {
             networks: list("networks", plan.networks)?,
             files: list("files", plan.files)?,
             snapshots: list("snapshots", plan.snapshots)?,
+            coverage: plan.coverage.unwrap_or_default().into(),
         })
     }
 }

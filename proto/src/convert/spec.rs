@@ -32,6 +32,7 @@ impl From<StackSpec> for wire::StackSpec {
             volumes: volumes::to_wire(stack.volumes),
             files: files::to_wire(stack.files),
             disabled_services: stack.disabled_services.into_iter().map(Into::into).collect(),
+            snapshots: stack.snapshots.map(Into::into),
             networks: stack.networks.into_iter().map(|(name, network)| (name.into(), network.into())).collect_map(),
         }
     }
@@ -58,6 +59,7 @@ impl TryFrom<wire::StackSpec> for StackSpec {
             networks,
             volumes: volumes::from_wire(stack.volumes)?,
             files: files::from_wire(stack.files)?,
+            snapshots: stack.snapshots.map(Into::into),
             disabled_services: stack
                 .disabled_services
                 .iter()

@@ -6,7 +6,7 @@ use roster_model::{
     assignment::VolumeIdentity,
     collect::CollectBTree,
     id::{NodeId, Version, VolumeName},
-    report::{CopyRole, CopyView, DirectoryPin, NodeVolume, SnapshotPlan, VolumePin, VolumeView},
+    report::{CopyRole, CopyView, DirectoryPin, NodeVolume, SnapshotCoverage, SnapshotPlan, VolumePin, VolumeView},
     spec::{FileSystem, SnapshotPolicy, VolumeSpec},
     time::Timestamp,
 };
@@ -27,14 +27,26 @@ impl From<wire::FileSystem> for FileSystem {
 }
 
 impl From<VolumeSpec> for wire::VolumeSpec {
-    fn from(VolumeSpec { file_system, labels, external, snapshots }: VolumeSpec) -> Self {
-        Self { file_system: file_system.map(Into::into), labels, external, snapshots: snapshots.map(Into::into) }
+    fn from(VolumeSpec { file_system, labels, external, snapshots, no_snapshots }: VolumeSpec) -> Self {
+        Self {
+            file_system: file_system.map(Into::into),
+            labels,
+            external,
+            snapshots: snapshots.map(Into::into),
+            no_snapshots,
+        }
     }
 }
 
 impl From<wire::VolumeSpec> for VolumeSpec {
-    fn from(wire::VolumeSpec { file_system, labels, external, snapshots }: wire::VolumeSpec) -> Self {
-        Self { file_system: file_system.map(Into::into), labels, external, snapshots: snapshots.map(Into::into) }
+    fn from(wire::VolumeSpec { file_system, labels, external, snapshots, no_snapshots }: wire::VolumeSpec) -> Self {
+        Self {
+            file_system: file_system.map(Into::into),
+            labels,
+            external,
+            snapshots: snapshots.map(Into::into),
+            no_snapshots,
+        }
     }
 }
 
@@ -47,6 +59,18 @@ impl From<SnapshotPolicy> for wire::SnapshotPolicy {
 impl From<wire::SnapshotPolicy> for SnapshotPolicy {
     fn from(wire::SnapshotPolicy { every, keep, max_pause }: wire::SnapshotPolicy) -> Self {
         Self { every: Duration::from_micros(every), keep, max_pause: Duration::from_micros(max_pause) }
+    }
+}
+
+impl From<SnapshotCoverage> for wire::SnapshotCoverage {
+    fn from(SnapshotCoverage { before, after, gaps }: SnapshotCoverage) -> Self {
+        Self { before: before.map(Into::into), after: after.map(Into::into), gaps }
+    }
+}
+
+impl From<wire::SnapshotCoverage> for SnapshotCoverage {
+    fn from(wire::SnapshotCoverage { before, after, gaps }: wire::SnapshotCoverage) -> Self {
+        Self { before: before.map(Into::into), after: after.map(Into::into), gaps }
     }
 }
 

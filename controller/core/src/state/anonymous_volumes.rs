@@ -14,7 +14,7 @@ use roster_model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, Service};
+use super::{ClusterState, MissedSnapshots, Service};
 use crate::protocol::{ANONYMOUS_VOLUMES, WRITTEN_VOLUMES};
 
 /// What remains of a replica's last started task once that is removed.
@@ -32,6 +32,8 @@ pub struct AnonymousVolume {
     pub epoch: Version,
     /// The nodes that have it, and whether the replica has written to it there.
     pub nodes: BTreeMap<NodeId, bool>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missed_snapshots: Option<MissedSnapshots>,
 }
 
 /// The record of an anonymous volume, with its replica.
@@ -97,6 +99,14 @@ impl ClusterState {
             .take_while(|name| name.as_str().starts_with(prefix.as_str()))
             .filter_map(|name| self.anonymous_volume(name))
             .collect()
+    }
+
+    /// The service's anonymous volumes that have data, without those of replicas that were scaled away.
+    pub fn live_anonymous_data<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = ReplicaVolume<'a>> {
+        service.anonymous_volumes.keys().filter_map(|name| self.anonymous_volume(name)).filter(|volume| {
+            volume.node.is_some_and(|node| volume.has_data_on(node))
+                && self.tasks_in(&service.id, &Slot::Replica(volume.replica)).next().is_some()
+        })
     }
 
     /// The service, and those that share its namespaces and so run wherever it does.

@@ -104,6 +104,7 @@ impl ClusterState {
             (self.has_creators(), CREATORS),
             (self.needs_proxy(), needed_for(Feature::Proxy)),
             (needs_snapshots, SNAPSHOTS),
+            (self.needs_stack_snapshots(), crate::protocol::STACK_SNAPSHOTS),
             (needs_fallback, FALLBACK),
             (needs_replaced_certificates, REPLACED_CERTIFICATES),
             (self.services.values().any(|service| !service.spec.project_sources.is_empty()), PROJECT_FILES),
@@ -152,6 +153,12 @@ impl ClusterState {
         let has_readiness = self.holds_cause(|cause| matches!(cause, Cause::NotReady { .. }));
         oldest.chain(features.map(needed_for)).chain(has_readiness.then_some(PROBES)).fold(*own.start(), u32::max)
             ..=*own.end()
+    }
+
+    fn needs_stack_snapshots(&self) -> bool {
+        let templates = self.services.values().flat_map(|service| service.volume_templates.values());
+        self.services.values().any(|service| service.snapshots.is_some())
+            || self.volumes.values().map(|volume| &volume.spec).chain(templates).any(|spec| spec.no_snapshots)
     }
 
     fn needs_metrics(&self) -> bool {

@@ -7,10 +7,11 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use roster_model::{
-    id::{NodeId, VolumeName},
+    id::{NodeId, StackName, VolumeName},
     node::Availability,
     report::CopyRole,
     spec::SnapshotPolicy,
@@ -19,6 +20,12 @@ use roster_model::{
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, CopyReason, VolumeCopy};
+use crate::protocol::STACK_SNAPSHOTS;
+
+/// For this long, repeated attempts to repair a bad change do not expire the snapshot from before it.
+const REPAIR_PERIOD: Duration = Duration::from_secs(24 * 3600);
+/// A revision that has run for this long was no attempt at a repair.
+const LASTING_REVISION: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotStep {
@@ -33,6 +40,8 @@ pub enum SnapshotStep {
     Miss { volume: VolumeName, cause: String },
     /// The volume's data is older than its last snapshot, so its snapshots must not expire.
     KeepAll { volume: VolumeName },
+    /// The snapshots of this volume and of others of its stack could not be taken at one moment.
+    NoteSeparate { volume: VolumeName, cause: String },
 }
 
 /// The scheduled attempts that have failed since a volume's last snapshot.
@@ -47,9 +56,73 @@ impl MissedSnapshots {
     pub const WARNING_COUNT: u32 = 3;
 }
 
+/// A volume that gets scheduled snapshots.
+#[derive(Clone, Copy, Debug)]
+pub struct ProtectedVolume<'a> {
+    pub name: &'a VolumeName,
+    pub policy: SnapshotPolicy,
+    /// Set if its stack has `x-snapshots` at the top of its file.
+    pub protected_stack: Option<&'a StackName>,
+    pub created: Timestamp,
+}
+
 impl ClusterState {
     pub fn snapshot_policy(&self, volume: &VolumeName) -> Option<SnapshotPolicy> {
+        if volume.is_of_replica() {
+            return self.anonymous_volume(volume).filter(|volume| volume.pin() != Some(false))?.service.snapshots;
+        }
         self.volumes.get(volume)?.spec.snapshots
+    }
+
+    /// `x-snapshots` at the top of the stack's file.
+    pub fn stack_snapshot_policy(&self, stack: &StackName) -> Option<SnapshotPolicy> {
+        let mut services = self.services.values().filter(|service| service.id.stack == *stack && !service.removing);
+        services.find_map(|service| service.snapshots)
+    }
+
+    /// Whether the snapshots of the volumes that are mounted together with this one leave it out.
+    pub fn is_exempt_from_snapshots(&self, name: &VolumeName) -> bool {
+        match self.anonymous_volume(name) {
+            Some(volume) => volume.service.snapshots.is_some() && volume.pin() == Some(false),
+            None => self.volumes.get(name).is_some_and(|volume| volume.spec.no_snapshots),
+        }
+    }
+
+    pub fn missed_snapshots(&self, name: &VolumeName) -> Option<&MissedSnapshots> {
+        match self.anonymous_volume(name) {
+            Some(volume) => volume.record.missed_snapshots.as_ref(),
+            None => self.volumes.get(name)?.missed_snapshots.as_ref(),
+        }
+    }
+
+    /// The volumes that have a policy, data and a user.
+    pub fn protected_volumes(&self) -> Vec<ProtectedVolume<'_>> {
+        let (mut protected, mut stacks) = (Vec::new(), BTreeSet::new());
+        for service in self.services.values().filter(|service| !service.removing) {
+            let Some(policy) = service.snapshots else { continue };
+            stacks.insert(&service.id.stack);
+            for volume in self.live_anonymous_data(service) {
+                let protected_stack = Some(&service.id.stack);
+                protected.push(ProtectedVolume {
+                    name: volume.name,
+                    policy,
+                    protected_stack,
+                    created: service.created,
+                });
+            }
+        }
+        let mut users = None;
+        for (name, volume) in &self.volumes {
+            let Some(policy) = volume.spec.snapshots else { continue };
+            let protected_stack = volume.stack.as_ref().filter(|stack| stacks.contains(stack));
+            // The snapshots of a global service's volume fail, which tells a user who has asked for just these.
+            let has_data = if volume.per_node.is_empty() { volume.has_data() } else { protected_stack.is_none() };
+            if has_data && !volume.is_as_sent && !users.get_or_insert_with(|| self.volume_users()).get(name).is_empty()
+            {
+                protected.push(ProtectedVolume { name, policy, protected_stack, created: volume.created });
+            }
+        }
+        protected
     }
 
     /// The nodes that may store snapshots of a volume on `owner`: the others that are in use, or else only that one.
@@ -73,9 +146,9 @@ impl ClusterState {
         snapshots
     }
 
-    /// The automatic snapshots beyond the newest `keep` of each kind. Two more stay if necessary: the one that a
-    /// rollback would use, however many repairs were tried since, and the newest that survives the volume's node.
-    pub(super) fn surplus_snapshots(&self, volume: &VolumeName, keep: u32) -> Vec<Arc<VolumeCopy>> {
+    /// The automatic snapshots beyond the newest `keep` of each kind. More stay if necessary: the one that a rollback
+    /// would use, those from before a series of repairs, and the newest that survives the volume's node.
+    pub(super) fn surplus_snapshots(&self, volume: &VolumeName, keep: u32, now: Timestamp) -> Vec<Arc<VolumeCopy>> {
         let snapshots = self.automatic_snapshots(volume);
         let owner = self.owner_of(volume).ok().map(|(node, _)| node);
         let targets: BTreeSet<_> =
@@ -85,6 +158,16 @@ impl ClusterState {
         retained.extend(snapshots.iter().filter(|copy| !copy.revisions.is_empty()).take(keep as usize));
         retained.extend(snapshots.iter().filter(|copy| !copy.revisions.is_disjoint(&targets)));
         retained.extend(snapshots.iter().find(|copy| Some(&copy.node) != owner));
+        if self.controllers_support(STACK_SNAPSHOTS) {
+            // A bad migration may come up, so nothing tells it from the repairs. The day's first change may be another
+            // one, but then a revision has lasted in between.
+            let recent = || snapshots.iter().filter(|copy| now.since(copy.since) < REPAIR_PERIOD);
+            let has_lasted = |copy: &VolumeCopy| {
+                copy.revisions.first().is_some_and(|began| copy.since.since(*began) >= LASTING_REVISION)
+            };
+            retained.extend(recent().rfind(|copy| !copy.revisions.is_empty()));
+            retained.extend(recent().find(|copy| has_lasted(copy)));
+        }
         snapshots.iter().filter(|copy| !retained.contains(copy)).map(|copy| Arc::clone(copy)).collect()
     }
 }

@@ -74,6 +74,7 @@ pub fn dry_run(
         networks: spec_diff::networks(state, &asked, &stack.name),
         files: spec_diff::files(state, &asked, &stack.name),
         snapshots: snapshots::plans(state, &after, stack),
+        coverage: snapshots::coverage(state, &after, stack),
         stack: stack.name.clone(),
         base: state.plan_base,
         services: ids.into_iter().map(|id| comparison.of_service(id)).collect(),

@@ -8,17 +8,17 @@ pub(super) fn data_warnings(state: &ClusterState, service: &Service) -> Vec<Stri
     let distinct_slots = if spec.has_volume_templates() { usize::MAX } else { 1 };
     let slots = state.slots_of(&service.id).take(distinct_slots);
     let mut warnings = Vec::new();
-    for name in slots.flat_map(|slot| spec.volumes_in(slot)).collect_set() {
-        let Some(volume) = state.volumes.get(&name) else { continue };
-        if let Some(MissedSnapshots { count, cause }) = &volume.missed_snapshots
+    let named = slots.flat_map(|slot| spec.volumes_in(slot)).collect_set();
+    for name in named.iter().chain(service.anonymous_volumes.keys()) {
+        if let Some(MissedSnapshots { count, cause }) = state.missed_snapshots(name)
             && *count >= MissedSnapshots::WARNING_COUNT
         {
             warnings.push(format!("volume {name} has missed {count} snapshots: {cause}"));
         }
-        if volume.spec.snapshots.is_some() {
+        if state.snapshot_policy(name).is_some() && service.snapshots.is_none() {
             let others = spec.writable_volumes().filter_map(|other| state.volumes.get(other));
             for other in others.filter(|other| {
-                other.spec.is_local() && other.has_data() && state.owner_of(&other.name).is_err() && other.name != name
+                other.spec.is_local() && other.has_data() && state.owner_of(&other.name).is_err() && other.name != *name
             }) {
                 warnings.push(format!(
                     "the snapshots of volume {name} lack {}, which has `driver_opts` or a global user",
@@ -26,7 +26,7 @@ pub(super) fn data_warnings(state: &ClusterState, service: &Service) -> Vec<Stri
                 ));
             }
         }
-        for copy in state.copies_of(&name) {
+        for copy in state.copies_of(name).filter(|_| !name.is_of_replica() || service.snapshots.is_some()) {
             if matches!(copy.reason, CopyReason::Abandoned | CopyReason::NewerThanVolume)
                 && copy.is_renamed
                 && copy.is_restorable()

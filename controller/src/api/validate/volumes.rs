@@ -12,6 +12,9 @@ use super::{MAX_PATH, Problems, brief, c_string};
 impl Problems {
     pub(super) fn volumes(&mut self, stack: &StackSpec) {
         self.count("volumes", stack.volumes.len());
+        if let Some(policy) = stack.snapshots {
+            self.check("x-snapshots", policy.check().map_err(str::to_owned));
+        }
         for (name, volume) in &stack.volumes {
             self.volume(&format!("volumes.{name}"), name, volume);
         }
@@ -40,6 +43,7 @@ impl Problems {
         if let Some(policy) = volume.snapshots {
             let at = format!("{at}.x-snapshots");
             self.check(&at, policy.check().map_err(str::to_owned));
+            self.require(!volume.no_snapshots, &at, || "an exempt volume cannot have a policy".to_owned());
             self.require(volume.is_own_directory(), &at, || {
                 "the volume cannot be external or have driver options".to_owned()
             });
@@ -58,8 +62,9 @@ pub(in crate::api) fn validated(name: &VolumeName, volume: &VolumeSpec) -> Resul
     let mut problems = Problems::default();
     problems.volume("volume", name, volume);
     problems.require(!name.is_template(), "volume", || "a placeholder is allowed only in a Compose file".to_owned());
-    problems
-        .require(volume.snapshots.is_none(), "volume", || "`x-snapshots` is allowed only in a Compose file".to_owned());
+    problems.require(volume.snapshots.is_none() && !volume.no_snapshots, "volume", || {
+        "`x-snapshots` is allowed only in a Compose file".to_owned()
+    });
     if problems.0.is_empty() { Ok(()) } else { Err(problems.0.join("; ")) }
 }
 

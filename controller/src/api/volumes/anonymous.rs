@@ -12,7 +12,7 @@ use roster_model::{
     collect::CollectBTree,
     feature::Feature,
     id::{NodeId, VolumeName},
-    report::ServicePlan,
+    report::{CopyRole, ServicePlan},
 };
 use roster_proto::wire;
 use tonic::Status;
@@ -63,6 +63,22 @@ pub(super) async fn forget(cluster: &Cluster, names: &BTreeSet<VolumeName>) -> R
     }
     if !written.is_empty() {
         cluster.change(Command::NoteFindings { found: Findings { written, ..Findings::default() } }).await?;
+    }
+    Ok(())
+}
+
+/// Deletes the automatic snapshots of anonymous volumes that were removed, as happens for named ones.
+pub(super) async fn discard_snapshots(cluster: &Cluster, names: &BTreeSet<VolumeName>) -> Result<(), Status> {
+    let (state, mut copies) = (cluster.read(), BTreeSet::new());
+    for copy in state.volume_copies.values().filter(|copy| names.contains(&copy.of)) {
+        // A named volume's snapshot needs its part of an anonymous one.
+        let is_own = copy.group.iter().all(VolumeName::is_of_replica);
+        if is_own && matches!(copy.role, CopyRole::Automatic | CopyRole::Expired) {
+            copies.insert(copy.name.clone());
+        }
+    }
+    if !copies.is_empty() {
+        cluster.change(Command::DiscardCopies { copies, expired: false }).await?;
     }
     Ok(())
 }

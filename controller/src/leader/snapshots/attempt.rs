@@ -1,19 +1,22 @@
-//! One attempt at a snapshot: inspects the volumes, and copies them unless they are unchanged.
+//! One group's part of an attempt at a snapshot: inspects its volumes, and connects them to a node for the copies.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use roster_controller_core::state::{ClusterState, CopyReason, SnapshotStep, VolumeCopy, command::Refusal};
 use roster_model::{
-    collect::CollectBTree,
     feature::Feature,
     id::{NodeId, Version, VolumeName},
     report::CopyRole,
-    spec::SnapshotPolicy,
 };
 use roster_proto::wire::{self, volume_answer::Answer, volume_request::Request};
 
-use super::{GroupLock, SnapshotRequest, Snapshots, incoming, schedule};
+use super::{
+    Snapshots,
+    group::{Group, SnapshotRequest},
+    incoming, schedule,
+};
 use crate::{
+    cluster::Cluster,
     leader::{
         found_copies, volume_copies,
         volume_transfer::{self, Failure, Transfer},
@@ -24,8 +27,8 @@ use crate::{
 pub(super) struct Attempt<'a> {
     snapshots: &'a Snapshots,
     request: &'a SnapshotRequest,
-    lock: &'a GroupLock<'a>,
-    owner: NodeId,
+    group: &'a Group,
+    pub owner: NodeId,
     sources: BTreeMap<&'a VolumeName, Source>,
 }
 
@@ -35,13 +38,14 @@ struct Source {
 }
 
 impl<'a> Attempt<'a> {
+    /// Also keeps the snapshots of a volume whose disk has returned to an earlier state.
     pub(super) async fn inspect(
         snapshots: &'a Snapshots,
         request: &'a SnapshotRequest,
-        lock: &'a GroupLock<'a>,
+        group: &'a Group,
     ) -> Result<Self, Failure> {
         let state = snapshots.cluster.read();
-        let owner = state.owner_of(&request.volume)?.0.clone();
+        let owner = state.owner_of(&group.name)?.0.clone();
         if !state.node_is_ready(&owner) {
             return Err(Failure::Permanent(format!("its node {owner} is unreachable")));
         }
@@ -49,48 +53,60 @@ impl<'a> Attempt<'a> {
             return Err(Failure::Permanent(format!("the agent of {owner} is too old for snapshots; upgrade it")));
         }
         let mut sources = BTreeMap::new();
-        for name in &lock.volumes {
+        for name in &group.volumes {
             if state.move_of(name).is_some() {
                 return Err(Refusal::VolumeMoving(name.clone()).into());
             }
             let (_, epoch) = state.owner_of(name)?;
             let place = volume_transfer::source(&state, name, &owner, epoch);
-            let Some(Answer::Content(content)) =
-                survey::ask(&snapshots.broker, &owner, Request::InspectContent(place.clone())).await?.pop()
-            else {
-                return Err(volume_transfer::unexpected(&owner));
-            };
+            let content = content(snapshots, &owner, &place).await?;
             let last_known = epoch.max(Version(content.last_snapshot));
             if state.automatic_snapshots(name).iter().any(|copy| copy.epoch > last_known) {
                 snapshots.step(SnapshotStep::KeepAll { volume: name.clone() }).await?;
             }
             sources.insert(name, Source { place, content });
         }
-        Ok(Self { snapshots, request, lock, owner, sources })
+        Ok(Self { snapshots, request, group, owner, sources })
     }
 
-    pub(super) async fn run(&self) -> Result<wire::SnapshotResponse, Failure> {
+    pub(super) fn fingerprint(&self, volume: &VolumeName) -> Option<String> {
+        self.sources.get(volume)?.content.fingerprint.clone()
+    }
+
+    /// Fails if a volume has changed since it was inspected.
+    pub(super) async fn check_unchanged(&self) -> Result<(), Failure> {
+        for (name, source) in &self.sources {
+            if content(self.snapshots, &self.owner, &source.place).await?.fingerprint != source.content.fingerprint {
+                return Err(Failure::Transient(format!("volume {name} was written to meanwhile")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the copies with their node, and the connection that fills them unless they have the present data.
+    pub(super) async fn prepare(
+        &self,
+        may_reuse: bool,
+    ) -> Result<(NodeId, Vec<Arc<VolumeCopy>>, Option<Transfer>), Failure> {
         let Snapshots { cluster, broker, .. } = self.snapshots;
         let mut failure =
             Failure::Permanent("no other node can store it: they are Down, or need an upgrade".to_owned());
-        for node in schedule::targets(&cluster.read(), &self.request.volume, &self.owner, self.request.reason) {
+        for node in schedule::targets(&cluster.read(), &self.group.name, &self.owner, self.request.reason) {
             // The node may have lost the last snapshot, or have an unrecorded one that must not be overwritten.
             if let Err(error) = found_copies::search(cluster, broker, &node, None).await {
                 failure = error;
                 continue;
             }
-            if let Some(copies) = self.unchanged_snapshot(&cluster.read(), &node) {
-                return self.complete(&copies, &node, None).await;
+            if may_reuse && let Some(copies) = self.unchanged_snapshot(&cluster.read(), &node) {
+                return Ok((node, copies, None));
             }
             let copies = self.begin(&node).await?;
-            match self.while_valid(&copies, self.connect(&copies, &node)).await {
-                Ok(transfer) => {
-                    let paused_ms = self.while_valid(&copies, copy(transfer)).await?;
-                    return self.complete(&copies, &node, Some(paused_ms)).await;
-                }
+            let connected = while_valid(cluster, &copies, self.connect(&copies, &node)).await;
+            match connected {
+                Ok(transfer) => return Ok((node, copies, Some(transfer))),
                 Err(error) => failure = error,
             }
-            self.snapshots.abort_incoming(self.lock).await?;
+            self.snapshots.abort_incoming(&self.group.volumes).await?;
             volume_copies::settle(cluster, broker, |copy| self.sources.contains_key(&copy.of)).await;
         }
         Err(failure)
@@ -115,7 +131,7 @@ impl<'a> Attempt<'a> {
     }
 
     async fn begin(&self, node: &NodeId) -> Result<Vec<Arc<VolumeCopy>>, Failure> {
-        let (volumes, SnapshotRequest { reason, label, .. }) = (self.lock.volumes.clone(), self.request);
+        let (volumes, SnapshotRequest { reason, label, .. }) = (self.group.volumes.clone(), self.request);
         self.snapshots
             .step(SnapshotStep::Begin { volumes, node: node.clone(), reason: *reason, label: label.clone() })
             .await?;
@@ -140,63 +156,46 @@ impl<'a> Attempt<'a> {
                 receive.reused.insert(copy.name.to_string(), expired.name.to_string());
             }
         }
-        let shortest = self.sources.keys().filter_map(|name| Some(state.snapshot_policy(name)?.max_pause)).min();
-        let max_pause = self.request.max_pause.or(shortest).unwrap_or(SnapshotPolicy::DEFAULT_MAX_PAUSE);
-        let max_pause_ms = u64::try_from(max_pause.as_millis()).unwrap_or(u64::MAX);
+        let max_pause_ms = u64::try_from(self.group.max_pause.as_millis()).unwrap_or(u64::MAX);
         send.snapshot = Some(wire::SnapshotOrder { epoch: receive.epoch, max_pause_ms });
         let mut transfer = Transfer::open(&self.snapshots.broker, &state, [&self.owner, node], send, receive).await?;
         transfer.await_connection().await?;
         Ok(transfer)
     }
+}
 
-    /// Ends `work` if a node is lost, or a volume is moved, reverted or removed: a snapshot delays none of those.
-    async fn while_valid<T>(
-        &self,
-        copies: &[Arc<VolumeCopy>],
-        work: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<T, Failure> {
-        let (mut states, mut work) = (self.snapshots.cluster.watch(), std::pin::pin!(work));
-        loop {
-            let state = states.borrow_and_update().clone();
-            for copy in copies {
-                if let Some(node) = [&self.owner, &copy.node].into_iter().find(|node| !state.node_is_ready(node)) {
-                    return Err(Failure::Transient(format!("node {node} is unreachable")));
-                }
-                if !state.volume_copies.get(&copy.name).is_some_and(|copy| state.is_current_snapshot(copy)) {
-                    return Err(Refusal::SnapshotOutdated.into());
-                }
-            }
-            tokio::select! {
-                result = &mut work => return result,
-                Ok(()) = states.changed() => {}
-            }
-        }
-    }
-
-    async fn complete(
-        &self,
-        copies: &[Arc<VolumeCopy>],
-        node: &NodeId,
-        paused_ms: Option<u64>,
-    ) -> Result<wire::SnapshotResponse, Failure> {
-        let fingerprints =
-            copies.iter().map(|copy| (copy.name.clone(), self.sources[&copy.of].content.fingerprint.clone()));
-        self.snapshots
-            .step(SnapshotStep::Complete { copies: fingerprints.collect_map(), revision: self.request.revision })
-            .await?;
-        Ok(wire::SnapshotResponse {
-            snapshots: copies.iter().map(|copy| (copy.of.to_string(), copy.name.to_string())).collect_map(),
-            node: node.to_string(),
-            paused_ms,
-            is_local: *node == self.owner,
-        })
+async fn content(
+    snapshots: &Snapshots,
+    node: &NodeId,
+    place: &wire::VolumePlace,
+) -> Result<wire::VolumeContent, Failure> {
+    match survey::ask(&snapshots.broker, node, Request::InspectContent(place.clone())).await?.pop() {
+        Some(Answer::Content(content)) => Ok(content),
+        _ => Err(volume_transfer::unexpected(node)),
     }
 }
 
-/// Returns the milliseconds for which the writers were frozen.
-async fn copy(mut transfer: Transfer) -> Result<u64, Failure> {
-    while !transfer.live_pass(drop).await? {}
-    let mut paused_ms = 0;
-    transfer.final_pass(|progress| paused_ms = progress.paused_ms).await?;
-    Ok(paused_ms)
+/// Ends `work` if a node is lost, or a volume is moved, reverted or removed: a snapshot delays none of those.
+pub(super) async fn while_valid<T>(
+    cluster: &Cluster,
+    copies: &[Arc<VolumeCopy>],
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let (mut states, mut work) = (cluster.watch(), std::pin::pin!(work));
+    loop {
+        let state = states.borrow_and_update().clone();
+        for copy in copies {
+            let owner = state.owner_of(&copy.of).ok().map(|(node, _)| node);
+            if let Some(node) = owner.into_iter().chain([&copy.node]).find(|node| !state.node_is_ready(node)) {
+                return Err(Failure::Transient(format!("node {node} is unreachable")));
+            }
+            if !state.volume_copies.get(&copy.name).is_some_and(|copy| state.is_current_snapshot(copy)) {
+                return Err(Refusal::SnapshotOutdated.into());
+            }
+        }
+        tokio::select! {
+            result = &mut work => return result,
+            Ok(()) = states.changed() => {}
+        }
+    }
 }

@@ -121,6 +121,12 @@ impl Observer for Review<'_> {
         if self.reveal.is_some() {
             anstream::eprintln!("{}", render::volumes::snapshot(taken));
         }
+        if let Some(why) = &taken.why_not_simultaneous {
+            notice::warn(&format!(
+                "the snapshots are not of one moment ({why}), so after `rctl rollback --data` one volume may lack what \
+                 another refers to"
+            ));
+        }
     }
 }
 

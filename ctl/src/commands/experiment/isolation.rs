@@ -30,7 +30,9 @@ pub(super) const LABEL: &str = "roster.experiment";
 
 /// Renames the volumes, networks, secrets and configs to which the file gives a `name` that every stack would share.
 pub(super) fn use_own_names(stack: &mut StackSpec) -> Result<(), InvalidId> {
-    let StackSpec { name: stack, services, networks, volumes, files, disabled_services: _ } = stack;
+    let StackSpec { name: stack, services, networks, volumes, files, disabled_services: _, snapshots } = stack;
+    // The pauses of snapshots would distort the measurements.
+    *snapshots = None;
     for task in services.values_mut().map(|service| &mut service.task) {
         for mount in &mut task.mounts {
             if let Mount::Volume { name: Some(name), .. } = mount
@@ -52,7 +54,6 @@ pub(super) fn use_own_names(stack: &mut StackSpec) -> Result<(), InvalidId> {
             name = own_name(stack, &name)?;
             spec.labels.insert(LABEL.to_owned(), String::new());
         }
-        // Their pauses would distort the measurements.
         spec.snapshots = None;
         volumes.insert(name, spec);
     }

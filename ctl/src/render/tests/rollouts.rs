@@ -47,6 +47,7 @@ fn revisions_differ_service_by_service() {
     let field = FieldChange { path: "image".into(), before: Some("a:1".into()), after: Some("a:2".into()) };
     let changes = StackPlan {
         snapshots: vec![],
+        coverage: Default::default(),
         stack: "hello".parse().unwrap(),
         base: Version(0),
         services: vec![

@@ -31,11 +31,13 @@ pub(super) fn full_stack() -> StackSpec {
     let services = BTreeMap::from([("web".parse().unwrap(), full_spec())]);
     StackSpec {
         disabled_services: vec!["debug".parse().unwrap()],
+        snapshots: Some(roster_model::spec::SnapshotPolicy::new(Duration::from_secs(60))),
         networks: BTreeMap::from([("hello_back.End".parse().unwrap(), network)]),
         volumes: BTreeMap::from([(
             volume(),
             VolumeSpec {
                 snapshots: Some(roster_model::spec::SnapshotPolicy::new(Duration::from_secs(3600))),
+                no_snapshots: true,
                 file_system: Some(file_system()),
                 labels: BTreeMap::from([("team".into(), "shop".into())]),
                 external: true,

@@ -29,12 +29,17 @@ use crate::RuntimeError;
 /// The ID of the freeze in the shim, which no injected fault has.
 pub(in crate::linux) const FREEZE_ID: &str = "volume snapshot";
 
+/// How long the writers' probes and starts wait for the other nodes of a snapshot to be ready.
+const PREPARED_TIMEOUT: Duration = Duration::from_secs(30);
+
 #[derive(Debug, thiserror::Error)]
 pub enum PauseError {
     #[error("copying the last changes took over {}; raise `max_pause` in `x-snapshots`, or the --max-pause of a manual snapshot", HumanDuration(*.0))]
     TooLong(Duration),
     #[error("a container is starting with the volume, or an import into it is running")]
     Busy,
+    #[error("another node was not ready to freeze its containers")]
+    NotFrozen,
     #[error("task {0} has an injected fault")]
     Fault(TaskId),
     #[error("task {0} was stopped, paused or resumed during the last pass")]
@@ -62,15 +67,36 @@ impl PauseLocks {
 /// Dropping it thaws the containers. It has its own thread, because the copier may be blocked on the network.
 #[derive(Debug)]
 pub struct SnapshotPause {
-    end: mpsc::Sender<()>,
+    /// A message freezes the containers, and closing it thaws them.
+    orders: mpsc::Sender<()>,
+    /// One message when the pause is prepared, and one when the containers are frozen.
+    steps: mpsc::Receiver<()>,
+    is_frozen: bool,
     thread: JoinHandle<Result<Duration, PauseError>>,
 }
 
 impl SnapshotPause {
+    /// Returns once nothing can write to the volumes. Blocks.
+    pub fn freeze(self) -> Result<Self, PauseError> {
+        if self.is_frozen {
+            return Ok(self);
+        }
+        // If the thread has ended, its result gives the reason.
+        _ = self.orders.send(());
+        Self { is_frozen: true, ..self }.await_step()
+    }
+
     /// Thaws the containers, and returns how long they were frozen. Fails if one may have run meanwhile. Blocks.
     pub fn end(self) -> Result<Duration, PauseError> {
-        drop(self.end);
+        drop(self.orders);
         self.thread.join().unwrap_or_else(|payload| std::panic::resume_unwind(payload))
+    }
+
+    fn await_step(self) -> Result<Self, PauseError> {
+        match self.steps.recv() {
+            Ok(()) => Ok(self),
+            Err(_) => Err(self.end().expect_err("the thread succeeds only after it has reported the freeze")),
+        }
     }
 }
 
@@ -80,25 +106,29 @@ impl Containers {
         self.pause_locks.get(task).read_owned().await
     }
 
-    /// Returns once nothing can write to the volumes. Blocks.
-    pub(in crate::linux) fn pause_writers(
+    /// Returns once no container can start with the volumes, and no probe of their writers runs. Blocks.
+    pub(in crate::linux) fn prepare_pause(
         self: Arc<Self>,
         volumes: Vec<VolumeName>,
         limit: Duration,
     ) -> Result<SnapshotPause, PauseError> {
-        let ((frozen, is_frozen), (end, has_ended)) = (mpsc::channel(), mpsc::channel());
+        let ((completed, steps), (orders, ordered)) = (mpsc::channel(), mpsc::channel());
         let thread = thread::Builder::new().name("snapshot".to_owned()).spawn(move || {
-            let wait = |time_left| {
-                frozen.send(()).is_ok() && has_ended.recv_timeout(time_left) != Err(RecvTimeoutError::Timeout)
+            let pause = || {
+                let writers = self.writers(&volumes)?;
+                // A frozen probe would time out, and count as failed.
+                let locks: Vec<_> = writers.iter().map(|task| self.pause_locks.get(task)).collect();
+                let _guards: Vec<_> = locks.iter().map(|lock| lock.blocking_write()).collect();
+                if completed.send(()).is_err() || ordered.recv_timeout(PREPARED_TIMEOUT).is_err() {
+                    return Err(PauseError::NotFrozen);
+                }
+                self.while_frozen(&writers, limit, |time_left| {
+                    completed.send(()).is_ok() && ordered.recv_timeout(time_left) != Err(RecvTimeoutError::Timeout)
+                })
             };
-            let pause = || self.while_frozen(&self.writers(&volumes)?, limit, wait);
             self.volumes.without_new_writers(&volumes, pause).ok_or(PauseError::Busy)?
         })?;
-        let pause = SnapshotPause { end, thread };
-        match is_frozen.recv() {
-            Ok(()) => Ok(pause),
-            Err(_) => Err(pause.end().expect_err("the thread succeeds only after it has reported the freeze")),
-        }
+        SnapshotPause { orders, steps, is_frozen: false, thread }.await_step()
     }
 
     fn writers(&self, volumes: &[VolumeName]) -> Result<Vec<TaskId>, PauseError> {
@@ -122,9 +152,6 @@ impl Containers {
         limit: Duration,
         wait: impl FnOnce(Duration) -> bool,
     ) -> Result<Duration, PauseError> {
-        // A frozen probe would time out, and count as failed.
-        let locks: Vec<_> = writers.iter().map(|task| self.pause_locks.get(task)).collect();
-        let _guards: Vec<_> = locks.iter().map(|lock| lock.blocking_write()).collect();
         if let Some(task) = writers.iter().find(|task| self.squeeze_of(task).is_some()) {
             return Err(PauseError::Fault(task.clone()));
         }

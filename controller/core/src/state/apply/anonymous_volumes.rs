@@ -66,12 +66,14 @@ impl Edit<'_> {
         self.put_service(Service { last_nodes: service.last_nodes.update(number, last), ..service.clone() });
     }
 
-    fn change_anonymous_volume(&mut self, name: &VolumeName, change: impl FnOnce(&mut AnonymousVolume)) {
+    pub(super) fn change_anonymous_volume(&mut self, name: &VolumeName, change: impl FnOnce(&mut AnonymousVolume)) {
         let Some((service, _)) = self.state.replica_with_volume(name) else { return };
         let mut anonymous_volumes = service.anonymous_volumes.clone();
-        let mut record = anonymous_volumes
-            .remove(name)
-            .unwrap_or_else(|| AnonymousVolume { epoch: self.next_epoch(name), nodes: BTreeMap::new() });
+        let mut record = anonymous_volumes.remove(name).unwrap_or_else(|| AnonymousVolume {
+            epoch: self.next_epoch(name),
+            nodes: BTreeMap::new(),
+            missed_snapshots: None,
+        });
         change(&mut record);
         if !record.nodes.is_empty() {
             anonymous_volumes.insert(name.clone(), record);

@@ -34,6 +34,7 @@ impl Edit<'_> {
         let mut revisions = before.map_or_else(Vec::new, |history| history.revisions.clone());
         if let Some(last) = revisions.last_mut() {
             last.never_up.clone_from(never_up);
+            self.end_revision(last.at);
         }
         revisions.push(Revision {
             number,

@@ -7,14 +7,17 @@ use std::{
 
 use roster_model::{
     event::Action,
-    id::{NodeId, Version, VolumeName},
+    id::{NodeId, ServiceId, Version, VolumeName},
     report::CopyRole,
-    spec::SnapshotPolicy,
+    spec::{SnapshotPolicy, StackSpec, VolumeSpec},
     time::Timestamp,
 };
 
 use super::Edit;
-use crate::state::{CopyReason, MAX_REVISIONS, MissedSnapshots, SnapshotStep, Volume, VolumeCopy, command::Refusal};
+use crate::{
+    protocol::STACK_SNAPSHOTS,
+    state::{CopyReason, MAX_REVISIONS, MissedSnapshots, Service, SnapshotStep, Volume, VolumeCopy, command::Refusal},
+};
 
 impl Edit<'_> {
     pub(super) fn advance_snapshot(&mut self, step: &SnapshotStep) -> Result<(), Refusal> {
@@ -34,6 +37,13 @@ impl Edit<'_> {
             }
             SnapshotStep::Miss { volume, cause } => self.miss_snapshot(volume, cause),
             SnapshotStep::KeepAll { volume } => self.keep_snapshots(volume),
+            SnapshotStep::NoteSeparate { volume, cause } => {
+                self.changed = true;
+                let message = format!(
+                    "the snapshots of volume {volume} and the stack's other data are not of one moment: {cause}"
+                );
+                self.emit_for_volume(Action::Warn, volume, message);
+            }
         }
         Ok(())
     }
@@ -78,11 +88,15 @@ impl Edit<'_> {
         copies: &BTreeMap<VolumeName, Option<String>>,
         revision: Option<Timestamp>,
     ) -> Result<(), Refusal> {
-        // A new snapshot has taken over their directories.
-        if let Some(first) = copies.keys().find_map(|name| self.state.volume_copies.get(name)).cloned()
-            && first.role == CopyRole::Incoming
-        {
-            self.discard_expired_snapshots(&first.of);
+        // Each new snapshot has taken over the directories of its group's expired one.
+        let mut groups = BTreeSet::new();
+        for name in copies.keys() {
+            if let Some(copy) = self.state.volume_copies.get(name).cloned()
+                && copy.role == CopyRole::Incoming
+                && groups.insert(copy.group.clone())
+            {
+                self.discard_expired_snapshots(&copy.of);
+            }
         }
         for (name, fingerprint) in copies {
             let mut copy = VolumeCopy::clone(self.state.volume_copies.get(name).ok_or(Refusal::SnapshotOutdated)?);
@@ -114,13 +128,13 @@ impl Edit<'_> {
                 .is_some_and(|last| !self.state.is_current_snapshot(last));
             self.put_copy(VolumeCopy { role: CopyRole::Automatic, ..copy });
             if !follows_revert {
-                for surplus in self.state.surplus_snapshots(&volume, keep.unwrap_or(SnapshotPolicy::DEFAULT_KEEP)) {
+                for surplus in
+                    self.state.surplus_snapshots(&volume, keep.unwrap_or(SnapshotPolicy::DEFAULT_KEEP), self.at)
+                {
                     self.expire_snapshot(&surplus);
                 }
             }
-            if let Some(record) = self.state.volumes.get(&volume).filter(|record| record.missed_snapshots.is_some()) {
-                self.put_volume(Volume { missed_snapshots: None, ..Volume::clone(record) });
-            }
+            self.set_missed_snapshots(&volume, None);
         }
         Ok(())
     }
@@ -138,6 +152,24 @@ impl Edit<'_> {
         copy.revisions.insert(revision);
     }
 
+    /// Gives the revision that ends now to its volumes' newest snapshots. An older one has it if the change that followed
+    /// that one was refused. The log decides the order, because clocks may be wrong.
+    pub(super) fn end_revision(&mut self, revision: Timestamp) {
+        if !self.state.controllers_support(STACK_SNAPSHOTS) {
+            return;
+        }
+        let before = self.state.clone();
+        for marked in before.volume_copies.values().filter(|copy| copy.revisions.contains(&revision)) {
+            if let Some(newest) = before.automatic_snapshots(&marked.of).first()
+                && newest.order() > marked.order()
+            {
+                let mut newest = VolumeCopy::clone(newest);
+                self.assign_revision(&mut newest, revision);
+                self.put_copy(newest);
+            }
+        }
+    }
+
     /// One directory stays for the next scheduled snapshot. A manual one's name must become free again.
     fn expire_snapshot(&mut self, copy: &VolumeCopy) {
         let is_scheduled = copy.group.iter().any(|member| self.state.snapshot_policy(member).is_some());
@@ -152,13 +184,22 @@ impl Edit<'_> {
         }
     }
 
-    fn miss_snapshot(&mut self, name: &VolumeName, cause: &str) {
-        let Some(volume) = self.state.volumes.get(name).filter(|volume| volume.spec.snapshots.is_some()) else {
+    fn set_missed_snapshots(&mut self, name: &VolumeName, missed_snapshots: Option<MissedSnapshots>) {
+        if self.state.missed_snapshots(name) == missed_snapshots.as_ref() {
             return;
-        };
-        let count = volume.missed_snapshots.as_ref().map_or(1, |missed| missed.count.saturating_add(1));
-        let missed_snapshots = Some(MissedSnapshots { count, cause: cause.to_owned() });
-        self.put_volume(Volume { missed_snapshots, ..Volume::clone(volume) });
+        }
+        match self.state.volumes.get(name) {
+            Some(volume) => self.put_volume(Volume { missed_snapshots, ..Volume::clone(volume) }),
+            None => self.change_anonymous_volume(name, |record| record.missed_snapshots = missed_snapshots),
+        }
+    }
+
+    fn miss_snapshot(&mut self, name: &VolumeName, cause: &str) {
+        if self.state.snapshot_policy(name).is_none() {
+            return;
+        }
+        let count = self.state.missed_snapshots(name).map_or(1, |missed| missed.count.saturating_add(1));
+        self.set_missed_snapshots(name, Some(MissedSnapshots { count, cause: cause.to_owned() }));
         if count == MissedSnapshots::WARNING_COUNT {
             self.emit_for_volume(Action::Warn, name, format!("volume {name} has missed {count} snapshots: {cause}"));
         }
@@ -179,15 +220,33 @@ impl Edit<'_> {
     }
 
     /// Existing snapshots stay when the policy is removed.
-    pub(super) fn set_snapshot_policy(&mut self, name: &VolumeName, policy: Option<SnapshotPolicy>) {
-        let Some(volume) = self.state.volumes.get(name).filter(|volume| volume.spec.snapshots != policy) else {
+    pub(super) fn set_snapshot_policy(&mut self, name: &VolumeName, declared: &VolumeSpec) {
+        let Some(volume) = self.state.volumes.get(name) else { return };
+        let spec =
+            VolumeSpec { snapshots: declared.snapshots, no_snapshots: declared.no_snapshots, ..volume.spec.clone() };
+        if spec == volume.spec {
             return;
-        };
-        let mut next = Volume { missed_snapshots: None, ..Volume::clone(volume) };
-        next.spec.snapshots = policy;
-        self.put_volume(next);
-        if policy.is_none() {
+        }
+        self.put_volume(Volume { spec, missed_snapshots: None, ..Volume::clone(volume) });
+        if declared.snapshots.is_none() {
             self.discard_expired_snapshots(name);
+        }
+    }
+
+    /// Gives the stack's policy to the services of its file, for their anonymous volumes.
+    pub(super) fn set_stack_snapshot_policy(&mut self, stack: &StackSpec) {
+        for name in stack.services.keys() {
+            let service = self.state.services.get(&ServiceId::new(stack.name.clone(), name.clone()));
+            let Some(service) = service.filter(|service| service.snapshots != stack.snapshots).cloned() else {
+                continue;
+            };
+            self.put_service(Service { snapshots: stack.snapshots, ..Service::clone(&service) });
+            for volume in service.anonymous_volumes.keys() {
+                self.set_missed_snapshots(volume, None);
+                if stack.snapshots.is_none() {
+                    self.discard_expired_snapshots(volume);
+                }
+            }
         }
     }
 

@@ -59,6 +59,7 @@ impl Edit<'_> {
             }
         }
         self.declare_volume_templates(stack);
+        self.set_stack_snapshot_policy(stack);
         self.note_kept_volumes(stack);
         self.refuse_route_conflicts(&touched)?;
         self.decide_ports(&touched)?;

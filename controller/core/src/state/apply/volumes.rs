@@ -23,6 +23,9 @@ impl Edit<'_> {
     /// Creates or updates the volumes that a stack's Compose file declares.
     pub(super) fn declare_volumes(&mut self, stack: &StackSpec) -> Result<(), Refusal> {
         for (name, spec) in stack.volumes.iter().filter(|(name, _)| !name.is_template()) {
+            let is_covered_directory = spec.project_source().is_some() && !spec.no_snapshots;
+            let snapshots = spec.snapshots.or(stack.snapshots.filter(|_| is_covered_directory));
+            let spec = &VolumeSpec { snapshots, ..spec.clone() };
             let Some(before) = self.state.volumes.get(name).cloned() else {
                 if spec.external {
                     return Err(Refusal::NoSuchVolume(name.clone()));
@@ -40,12 +43,12 @@ impl Edit<'_> {
                 return Err(Refusal::OtherVolume(name.clone()));
             }
             if before.spec.labels != spec.labels {
-                let spec = VolumeSpec { snapshots: before.spec.snapshots, ..spec.clone() };
+                let spec = VolumeSpec { labels: spec.labels.clone(), ..before.spec.clone() };
                 self.put_volume(Volume { spec, ..Volume::clone(&before) });
             }
             // A second stack that mounts the volume does not turn its snapshots off.
             if spec.snapshots.is_some() || before.stack.as_ref().is_none_or(|owner| *owner == stack.name) {
-                self.set_snapshot_policy(name, spec.snapshots);
+                self.set_snapshot_policy(name, spec);
             }
         }
         Ok(())
@@ -71,12 +74,14 @@ impl Edit<'_> {
             let is_outdated = |volume: &&Arc<Volume>| {
                 template.matches(&volume.name)
                     && volume.stack.as_ref() == Some(&stack.name)
-                    && (volume.spec.labels != spec.labels || volume.spec.snapshots != spec.snapshots)
+                    && (volume.spec.labels != spec.labels
+                        || volume.spec.snapshots != spec.snapshots
+                        || volume.spec.no_snapshots != spec.no_snapshots)
             };
             for volume in self.state.volumes.values().filter(is_outdated).cloned().collect::<Vec<_>>() {
                 let labelled = VolumeSpec { labels: spec.labels.clone(), ..volume.spec.clone() };
                 self.put_volume(Volume { spec: labelled, ..Volume::clone(&volume) });
-                self.set_snapshot_policy(&volume.name, spec.snapshots);
+                self.set_snapshot_policy(&volume.name, spec);
             }
         }
     }
@@ -405,7 +410,10 @@ impl Edit<'_> {
 
     /// Emits an event of the volume's stack.
     pub(super) fn emit_for_volume(&mut self, action: Action, volume: &VolumeName, message: String) {
-        let stack = self.state.volumes.get(volume).and_then(|volume| volume.stack.clone());
+        let stack = match self.state.anonymous_volume(volume).filter(|volume| volume.service.snapshots.is_some()) {
+            Some(anonymous) => Some(anonymous.service.id.stack.clone()),
+            None => self.state.volumes.get(volume).and_then(|volume| volume.stack.clone()),
+        };
         self.emit_volume(action, stack.as_ref(), || message);
     }
 
