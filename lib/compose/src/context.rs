@@ -14,7 +14,7 @@ use std::{
 use roster_model::spec::rules::RuleError;
 
 use super::{
-    keys::{self, Section},
+    keys::{self, Section, extensions},
     problem::{Diagnostics, Problem, Span, quoted},
     sources::{Sources, Variables},
     typos, units,
@@ -83,7 +83,10 @@ impl<'a> Context<'a> {
         let mut known = Vec::new();
         for entry in entries {
             let key = entry.key.as_str();
-            if key.starts_with("x-") || section.known.contains(&key) {
+            if section.known.contains(&key) {
+                known.push(entry);
+            } else if key.starts_with("x-") {
+                self.report_if_meant_for_roster(entry, section);
                 known.push(entry);
             } else if let Some(later) = section.later.iter().find(|later| later.key == key) {
                 // `docker compose config` prints `placement: {}`.
@@ -109,6 +112,24 @@ impl<'a> Context<'a> {
             }
         }
         Some(Fields { entries: known })
+    }
+
+    /// Reports an `x-` key that looks like one of Roster's, but that the section does not list.
+    fn report_if_meant_for_roster(&mut self, entry: &Entry, section: &Section) {
+        let Some(intended) = extensions::intended(&entry.key, section) else { return };
+        let (key, name) = (&entry.key, section.name);
+        // A probe that is ignored would leave the service unchecked.
+        let is_in_probe = section.known.contains(&"x-http");
+        let problem = if is_in_probe && (section.known.contains(&intended.key) || key == "x-readiness") {
+            self.error(entry.key_span, format!("unknown key {} in {name}", quoted(key)))
+        } else if key != intended.key {
+            self.warning(entry.key_span, format!("`{key}` is ignored by Roster"))
+        } else if name == keys::ROOT.name {
+            self.warning(entry.key_span, format!("`{key}` is ignored at the top of the file"))
+        } else {
+            self.warning(entry.key_span, format!("`{key}` is ignored in {name}"))
+        };
+        problem.help(intended.advice(section));
     }
 
     pub fn mapping<'n>(&mut self, node: &'n Node, what: &str) -> Option<&'n [Entry]> {
@@ -185,22 +206,16 @@ impl<'a> Context<'a> {
 
     pub(super) fn boolean(&mut self, node: &Node, key: &str) -> Option<bool> {
         let text = self.text(node, key)?;
-        match text.to_ascii_lowercase().as_str() {
-            "true" => Some(true),
-            "false" => Some(false),
-            // YAML 1.1 booleans: accepted with a warning.
-            word @ ("yes" | "y" | "on" | "no" | "n" | "off") => {
-                let value = matches!(word, "yes" | "y" | "on");
-                self.warning(node.span, format!("`{key}: {text}` is read as {value}")).help(format!("write `{value}`"));
-                Some(value)
-            }
-            _ => {
-                let other = text;
-                let message = format!("`{key}` must be true or false, not {}", quoted(other));
-                self.error(node.span, message).help("write `true` or `false`");
-                None
-            }
+        let Some(value) = node.boolean() else {
+            let message = format!("`{key}` must be true or false, not {}", quoted(text));
+            self.error(node.span, message).help("write `true` or `false`");
+            return None;
+        };
+        // YAML 1.1 booleans: accepted with a warning.
+        if !text.eq_ignore_ascii_case(&value.to_string()) {
+            self.warning(node.span, format!("`{key}: {text}` is read as {value}")).help(format!("write `{value}`"));
         }
+        Some(value)
     }
 
     pub fn integer(&mut self, node: &Node, key: &str, range: RangeInclusive<u64>) -> Option<u64> {

@@ -12,13 +12,12 @@ use roster_model::{
 
 use super::{
     context::{Context, Fields},
-    keys::{GRPC_PROBE, HEALTHCHECK, HTTP_PROBE, READINESS, Section, TCP_PROBE},
+    keys::{GRPC_PROBE, HEALTHCHECK, HTTP_PROBE, READINESS, TCP_PROBE},
     problem::quoted,
-    typos::nearest,
     yaml::{Entry, Node, Value},
 };
 
-pub(super) const READINESS_KEY: &str = "x-readiness";
+const READINESS_KEY: &str = "x-readiness";
 /// The keys that say what a check does. It may have one of them.
 const TESTS: [&str; 4] = ["test", "x-http", "x-tcp", "x-grpc"];
 /// Docker also rejects shorter durations: a probe takes longer than that to start.
@@ -27,31 +26,20 @@ const MAX_RETRIES: u64 = 1_000_000;
 
 pub(super) fn healthcheck(context: &mut Context<'_>, service: &Fields<'_>) -> Option<Healthcheck> {
     let fields = context.fields(service.get("healthcheck")?, &HEALTHCHECK)?;
-    Some(check(context, &fields, &HEALTHCHECK))
+    Some(check(context, &fields))
 }
 
 pub(super) fn readiness(context: &mut Context<'_>, service: &Fields<'_>) -> Option<Healthcheck> {
     let entry = service.entry(READINESS_KEY).filter(|entry| !entry.value.is_null())?;
     let fields = context.fields(&entry.value, &READINESS)?;
-    let check = check(context, &fields, &READINESS);
+    let check = check(context, &fields);
     if check.test == HealthTest::Inherit && TESTS.iter().all(|key| fields.get(key).is_none()) {
         context.error(entry.key_span, "`x-readiness` has no test").help("add `x-http`, `x-tcp`, `x-grpc` or `test`");
     }
     check.test.defines_test().then_some(check)
 }
 
-fn check(context: &mut Context<'_>, fields: &Fields<'_>, section: &Section) -> Healthcheck {
-    // Other extension keys belong to other tools, but a misspelled probe would leave the service unchecked.
-    for entry in fields.extensions().filter(|entry| !TESTS.contains(&entry.key.as_str())) {
-        let message = format!("unknown key {} in {}", quoted(&entry.key), section.name);
-        if entry.key == READINESS_KEY {
-            context
-                .error(entry.key_span, message)
-                .help("`x-readiness` belongs next to `healthcheck`, under the service");
-        } else if let Some(near) = nearest(&entry.key, TESTS[1..].iter().copied()) {
-            context.error(entry.key_span, message).help(format!("did you mean `{near}`?"));
-        }
-    }
+fn check(context: &mut Context<'_>, fields: &Fields<'_>) -> Healthcheck {
     let disabled = fields.get("disable").and_then(|node| context.boolean(node, "disable")).unwrap_or(false);
     let given = only_test(context, fields).and_then(|entry| match entry.key.as_str() {
         "test" => test(context, &entry.value),

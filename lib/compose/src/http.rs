@@ -42,9 +42,6 @@ pub(super) struct Http {
 pub(super) fn read(context: &mut Context<'_>, service: &Fields<'_>) -> Http {
     let mut http = Http::default();
     for key in [BALANCE_KEY, ROUTE_KEY] {
-        if let Some(entry) = service.get("deploy").and_then(|deploy| deploy.entry(key)) {
-            context.warning(entry.key_span, format!("`{key}` is ignored in `deploy`")).help("move it next to `deploy`");
-        }
         http.spans.keys.extend(service.entry(key).map(|entry| (key, entry.key_span)));
     }
     match service.filled(BALANCE_KEY) {

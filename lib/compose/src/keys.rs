@@ -1,7 +1,10 @@
-//! The keys of the Compose Specification: which are read, which are not supported yet, and hints for unknown ones.
+//! The keys of the Compose Specification and Roster's own: which are read, which are not supported yet, and hints for
+//! unknown ones.
 //!
 //! The lists follow the specification's `schema/compose-spec.json`; a key in neither list of its section is unknown.
 //! Sections nested under unsupported keys are not listed, because they are never read.
+
+pub(super) mod extensions;
 
 use super::typos::nearest;
 
@@ -72,7 +75,7 @@ pub(super) const BUILD: Section = Section {
 pub(super) const ROOT: Section = Section {
     name: "the file",
     path: "",
-    known: &["version", "name", "include", "services", "networks", "volumes", "secrets", "configs"],
+    known: &["version", "name", "include", "services", "networks", "volumes", "secrets", "configs", "x-snapshots", "x-send", "x-disabled-services"],
     later: &[plain("models")],
 };
 
@@ -160,6 +163,16 @@ pub(super) const SERVICE: Section = Section {
         "pull_policy",
         "cgroup",
         "uts",
+        "x-affinity",
+        "x-autoscale",
+        "x-balance",
+        "x-canary",
+        "x-docker-api",
+        "x-metrics",
+        "x-readiness",
+        "x-route",
+        "x-schedule",
+        "x-singleton",
     ],
     later: &[
         ignored("annotations", "no part of Roster reads them"),
@@ -275,7 +288,7 @@ const UPDATE_KEYS: &[&str] = &["parallelism", "delay", "order", "monitor", "fail
 pub(super) const HEALTHCHECK: Section = Section {
     name: "`healthcheck`",
     path: "`healthcheck`",
-    known: &["test", "interval", "timeout", "retries", "start_period", "start_interval", "disable"],
+    known: &["test", "interval", "timeout", "retries", "start_period", "start_interval", "disable", "x-http", "x-tcp", "x-grpc"],
     later: &[],
 };
 
@@ -350,9 +363,9 @@ pub(super) const CONNECTION: Section = Section {
 };
 
 pub(super) const VOLUME: Section = Section {
-    name: "a volume",
+    name: "a mount",
     path: "",
-    known: &["type", "source", "target", "read_only", "bind", "volume", "tmpfs", "consistency"],
+    known: &["type", "source", "target", "read_only", "bind", "volume", "tmpfs", "consistency", "x-send", "x-pin"],
     later: &[plain("image")],
 };
 
@@ -361,7 +374,7 @@ pub(super) const VOLUME_OPTIONS: Section =
 
 /// Keys of an entry of the top-level `volumes`.
 pub(super) const NAMED_VOLUME: Section =
-    Section { name: "a volume", path: "", known: &["name", "external", "driver", "driver_opts", "labels"], later: &[] };
+    Section { name: "a volume", path: "", known: &["name", "external", "driver", "driver_opts", "labels", "x-snapshots"], later: &[] };
 
 pub(super) const SNAPSHOTS: Section =
     Section { name: "`x-snapshots`", path: "", known: &["every", "keep", "max_pause"], later: &[] };
@@ -383,7 +396,7 @@ pub(super) const FILE: Section = Section {
 pub(super) const FILE_MOUNT: Section = Section {
     name: "a service's secret or config",
     path: "",
-    known: &["source", "target", "uid", "gid", "mode"],
+    known: &["source", "target", "uid", "gid", "mode", "x-env"],
     later: &[],
 };
 
@@ -437,8 +450,11 @@ pub(super) fn advice(key: &str, section: &Section) -> String {
     if let Some(home) = home.filter(|_| !key.is_empty()) {
         return format!("`{key}` belongs under {}", home.path);
     }
-    match nearest(key, listed()) {
-        Some(near) => format!("did you mean `{near}`?"),
+    if let Some(near) = nearest(key, listed().filter(|listed| !listed.starts_with("x-"))) {
+        return format!("did you mean `{near}`?");
+    }
+    match extensions::intended(key, section) {
+        Some(extension) => extension.advice(section),
         None if section.known.len() > MAX_LISTED => "remove it; custom keys must begin with `x-`".to_owned(),
         None => format!("{} has: {}", section.name, section.known.join(", ")),
     }

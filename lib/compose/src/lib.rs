@@ -4,11 +4,11 @@
 //! Pipeline: text (`files`) -> trees with spans (`yaml`) -> one merged, interpolated tree (`resolve`) -> fields, each
 //! read by the module for its topic, with every key checked against the specification's lists (`keys`).
 //!
-//! Guarantees: nothing in a file is silently ignored (a key is read, ignored with a warning, "not supported yet", or
-//! unknown; only `x-` fields are unchecked, and those of a service are preserved). All errors are reported in one pass
-//! as [`Problems`], each with its location and a hint. The result is within the limits defined here. Time and
-//! memory are bounded on hostile input. The only I/O is reading files: the Compose files and those that they name, such
-//! as includes, env files, secrets and configs, and `.env`, and checking the sources of mounts that are to be sent.
+//! Guarantees: no key but `version` is silently ignored (a key is read, ignored with a warning, "not supported yet", or
+//! unknown; only other tools' `x-` fields are unchecked, and those of a service are preserved). All errors are reported
+//! in one pass as [`Problems`], each with its location and a hint. The result is within the limits defined here. Time
+//! and memory are bounded on hostile input. The only I/O is reading files: the Compose files and those that they name,
+//! such as includes, env files, secrets and configs, and `.env`, and checking the sources of mounts that are to be sent.
 //!
 //! Deliberately absent: checks that images, users or host paths exist, which only the nodes can do.
 
@@ -324,13 +324,14 @@ fn stack(model: &Model, options: &Options, diagnostics: &mut Diagnostics) -> Opt
         recipe.names.insert(0, spec.task.image.clone());
     }
     let networks = networks::resolve(&mut context, &model.root, &name, &mut services);
-    let volumes = volumes::resolve(&mut context, &model.root, &name, &mut services);
+    let snapshots = snapshots::of_stack(&mut context, &model.root);
+    let volumes = volumes::resolve(&mut context, &model.root, &name, snapshots, &mut services);
     let files = secrets::resolve(&mut context, &model.root, &name, &mut services, &mut images.builds);
     http::check(&mut context, &services, &http_spans);
     build::check(&mut context, &model.root, &services, &model.left_out, &mut images.builds);
     let disabled = profiles::disabled(&mut context, &model.root, &model.left_out);
     let disabled_services = disabled.into_iter().filter(|name| !services.contains_key(name)).collect();
-    Some((StackSpec { name, services, networks, volumes, files, disabled_services, snapshots: None }, images))
+    Some((StackSpec { name, services, networks, volumes, files, disabled_services, snapshots }, images))
 }
 
 /// The variables of the process and of the project's `.env`, which those in `given` override.
@@ -374,6 +375,10 @@ fn model(given: Given, options: &Options, diagnostics: &mut Diagnostics) -> Opti
     }
     let paths: Vec<PathBuf> = paths.into_iter().flatten().collect();
     let mut root = resolver.model(documents, &paths)?;
+    let requests = std::mem::take(&mut resolver.snapshots_of_other_files);
+    snapshots::warn_of_other_files(&mut resolver.context(), &root, &requests);
+    // A service of an inactive profile counts as mounting its volumes, so check before it is removed.
+    volumes::warn_of_unmounted_snapshots(&mut resolver.context(), &root);
     let left_out =
         profiles::select(&mut resolver.context(), &mut root, &profiles::active(&options.profiles, &variables));
     names::normalize(&mut resolver.context(), &mut root);
@@ -387,9 +392,6 @@ fn services(
     http_spans: &mut BTreeMap<ServiceName, http::Spans>,
 ) -> Option<(BTreeMap<ServiceName, roster_model::spec::ServiceSpec>, Images)> {
     let fields = context.fields(root, &keys::ROOT)?;
-    if let Some(entry) = fields.entry("version") {
-        context.warning(entry.key_span, "`version` is obsolete and ignored").help("remove it");
-    }
     let Some(node) = fields.get("services") else {
         // Skip this follow-on error if its cause has already been reported.
         let reported = |entry: &Entry| {

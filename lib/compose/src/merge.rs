@@ -46,6 +46,7 @@ fn rule(path: &[&str]) -> Rule {
     match path {
         ["networks" | "volumes", _, "labels"] => Rule::Pairs,
         ["networks", _, "ipam", "config"] => Rule::Parts(subnet),
+        ["x-snapshots"] | ["volumes", _, "x-snapshots"] => Rule::Forms(text),
         ["services", _, below @ ..] => service_rule(below),
         _ => Rule::Kind,
     }

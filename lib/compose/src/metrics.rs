@@ -19,9 +19,6 @@ const FORMS: &str = "write `NAME: COMMAND`, or `NAME: {command: COMMAND, interva
 
 /// Other tools use this key too, as in `x-metrics: {port: 9090}`, so a value of another form is only a warning.
 pub(super) fn read(context: &mut Context<'_>, service: &Fields<'_>) -> BTreeMap<String, MetricProbe> {
-    if let Some(entry) = service.get("deploy").and_then(|deploy| deploy.entry(KEY)) {
-        context.warning(entry.key_span, format!("`{KEY}` is ignored in `deploy`")).help("move it next to `deploy`");
-    }
     let Some(node) = service.get(KEY) else { return BTreeMap::new() };
     let Value::Mapping(entries) = &node.value else {
         context.warning(node.span, format!("`{KEY}` is ignored, because it is not a mapping")).help(FORMS);

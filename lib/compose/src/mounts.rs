@@ -251,7 +251,6 @@ fn bind_source(context: &mut Context<'_>, text: &str, span: Span) -> Option<Path
 
 fn long(context: &mut Context<'_>, node: &Node) -> Option<Mount> {
     let fields = context.fields(node, &VOLUME)?;
-    super::snapshots::warn_if_misplaced(context, &fields);
     if let Some(node) = fields.get("consistency") {
         context.text(node, "consistency");
     }

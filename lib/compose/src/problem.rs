@@ -325,6 +325,22 @@ impl Diagnostics {
         self.found.len() >= MAX_PROBLEMS
     }
 
+    pub(super) fn has_errors(&self) -> bool {
+        self.errors > 0
+    }
+
+    /// Adds the problems of `other`. Its errors become warnings, whose messages end with their `consequence`.
+    pub(super) fn add_as_warnings(&mut self, other: Self, consequence: &str) {
+        self.omitted += other.omitted;
+        for mut problem in other.found {
+            if problem.severity == Severity::Error {
+                problem.severity = Severity::Warning;
+                problem.message = format!("{}, {consequence}", problem.message);
+            }
+            self.push(problem);
+        }
+    }
+
     /// Whether this message has already been reported, at any location.
     pub(super) fn has_reported(&self, message: &str) -> bool {
         self.found.iter().any(|known| known.message == message)

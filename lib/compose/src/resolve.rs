@@ -14,10 +14,12 @@ use std::{
 use super::{
     context::Context,
     expand::Expander,
+    keys::{ROOT, extensions},
     merge::{merge, settle},
     problem::{Diagnostics, Problem, Source, Span},
+    snapshots,
     sources::{Sources, Variables},
-    yaml::{self, MAX_EXPANDED, Node},
+    yaml::{self, MAX_EXPANDED, Node, Value},
 };
 
 /// Maximum number of files per project.
@@ -26,6 +28,8 @@ const MAX_FILES: usize = 200;
 pub(super) struct Resolver<'a> {
     pub(super) sources: Sources,
     pub(super) diagnostics: &'a mut Diagnostics,
+    /// Where included and extended files have a top-level `x-snapshots`, which is not taken from them.
+    pub(super) snapshots_of_other_files: Vec<Span>,
     /// Total size of all values after interpolation, in bytes.
     expanded: usize,
     /// What remains of [`MAX_EXPANDED`], which all files share.
@@ -34,7 +38,7 @@ pub(super) struct Resolver<'a> {
 
 impl<'a> Resolver<'a> {
     pub(super) fn new(diagnostics: &'a mut Diagnostics) -> Self {
-        Self { sources: Sources::default(), diagnostics, expanded: 0, left: MAX_EXPANDED }
+        Self { sources: Sources::default(), diagnostics, snapshots_of_other_files: Vec::new(), expanded: 0, left: MAX_EXPANDED }
     }
 
     pub(super) fn context(&mut self) -> Context<'_> {
@@ -77,11 +81,19 @@ impl<'a> Resolver<'a> {
         Expander::new(&origin.source, &origin.variables, self.diagnostics, &mut self.expanded).expand(node);
     }
 
+    /// Records the top-level `x-snapshots` of an included or extended file, unless that file uses it as an anchor.
+    fn note_snapshots(&mut self, root: &Node) {
+        if root.entry(snapshots::KEY).is_some_and(|entry| !entry.value.has_anchor) {
+            self.snapshots_of_other_files.extend(snapshots::request(root));
+        }
+    }
+
     /// Merges later documents over earlier ones. `including` is the chain of files that led to these.
     pub(super) fn model(&mut self, documents: Vec<Node>, including: &[PathBuf]) -> Option<Node> {
         let mut model: Option<Node> = None;
         for mut document in documents {
             self.expand(&mut document);
+            remove_fragments(&mut document);
             include::apply(self, &mut document, including);
             extends::apply(self, &mut document);
             model = Some(match model {
@@ -93,6 +105,17 @@ impl<'a> Resolver<'a> {
         settle(&mut model);
         Some(model)
     }
+}
+
+/// Removes the top-level keys that only hold an anchor, as in `x-readiness: &ready`, but would be reported as misplaced
+/// or misspelled. The aliases have their own copies.
+fn remove_fragments(document: &mut Node) {
+    let Value::Mapping(entries) = &mut document.value else { return };
+    entries.retain(|entry| {
+        let key = entry.key.as_str();
+        let is_fragment = entry.value.has_anchor && key.starts_with("x-") && !ROOT.known.contains(&key);
+        !is_fragment || extensions::intended(key, &ROOT).is_none()
+    });
 }
 
 #[cfg(test)]

@@ -26,18 +26,6 @@ const SINGLETON: &str = "x-singleton";
 const AFFINITY: &str = "x-affinity";
 const CANARY: &str = "x-canary";
 const DOCKER_API: &str = roster_model::spec::docker_api::KEY;
-/// The extension keys that Roster itself reads.
-const OWN: [&str; 9] = [
-    SINGLETON,
-    health::READINESS_KEY,
-    AFFINITY,
-    CANARY,
-    autoscale::KEY,
-    metrics::KEY,
-    schedule::KEY,
-    http::BALANCE_KEY,
-    http::ROUTE_KEY,
-];
 
 pub(super) struct Service {
     pub(super) spec: ServiceSpec,
@@ -90,7 +78,6 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
     let rights = rights::read(context, &fields);
     let environment = environment::read(context, &fields);
     let kernel = kernel::read(context, &fields, &network, &rights.ipc);
-    super::snapshots::warn_if_misplaced(context, &fields);
     let singleton = singleton(context, &fields, &mode, deploy.update.order);
     let (mounts, pins, binds) = mounts::read(context, &fields);
     let task = TaskSpec {
@@ -140,7 +127,9 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
     let http = http::read(context, &fields);
     let is_read = |key: &str| match key {
         metrics::KEY => !metrics.is_empty(),
-        _ => OWN.contains(&key) && !http.ignored.contains(&key),
+        // The controller reads this one from the extensions.
+        DOCKER_API => false,
+        _ => SERVICE.known.contains(&key) && !http.ignored.contains(&key),
     };
     let spec = ServiceSpec {
         endpoint_mode: EndpointMode::default(),
@@ -227,12 +216,6 @@ fn canary(context: &mut Context<'_>, fields: &Fields<'_>, mode: &Mode) -> u32 {
 
 /// `x-singleton`: never two tasks at once. Also reports settings that conflict with it.
 fn singleton(context: &mut Context<'_>, fields: &Fields<'_>, mode: &Mode, order: UpdateOrder) -> Option<Lease> {
-    for entry in fields.extensions().filter(|entry| !OWN.contains(&entry.key.as_str())) {
-        if let Some(near) = nearest(&entry.key, OWN.into_iter().chain([DOCKER_API])).filter(|near| *near != entry.key) {
-            let message = format!("`{}` is ignored by Roster", entry.key);
-            context.warning(entry.key_span, message).help(format!("did you mean `{near}`?"));
-        }
-    }
     let entry = fields.extensions().find(|entry| entry.key == SINGLETON)?;
     let lease = match &entry.value.value {
         Value::Scalar { text, .. } if text == "available" => Lease::Outlasted,

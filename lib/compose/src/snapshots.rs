@@ -1,37 +1,88 @@
-//! `x-snapshots` of a volume.
+//! `x-snapshots`, at the top of the file and on a volume.
+
+use std::time::Duration;
 
 use roster_model::spec::SnapshotPolicy;
 
 use super::{
     context::{Context, Fields},
     keys::SNAPSHOTS,
-    typos::nearest,
-    yaml::{Entry, Value},
+    problem::{Diagnostics, Span},
+    yaml::{Entry, Node, Value},
 };
 
-const KEY: &str = "x-snapshots";
+pub(super) const KEY: &str = "x-snapshots";
+
+const HOUR: Duration = Duration::from_secs(3600);
+const NAMED_INTERVALS: [(&str, Duration); 2] = [("hourly", HOUR), ("daily", HOUR.saturating_mul(24))];
+
+/// Reads the top-level key. Other tools may use it too, so a value that is not a policy is only a warning.
+pub(super) fn of_stack(context: &mut Context<'_>, root: &Node) -> Option<SnapshotPolicy> {
+    let entry = root.entry(KEY)?;
+    let mut diagnostics = Diagnostics::default();
+    let read = policy(&mut Context { source: context.source, diagnostics: &mut diagnostics }, entry);
+    let is_valid = !diagnostics.has_errors();
+    context.diagnostics.add_as_warnings(diagnostics, &format!("so the top-level `{KEY}` is ignored"));
+    read.filter(|_| is_valid)
+}
 
 /// `is_own_directory`: the volume is not external, and has no `driver_opts`.
-pub(super) fn read(context: &mut Context<'_>, volume: &Fields<'_>, is_own_directory: bool) -> Option<SnapshotPolicy> {
-    for entry in volume.extensions().filter(|entry| entry.key != KEY && nearest(&entry.key, [KEY]).is_some()) {
-        context
-            .warning(entry.key_span, format!("`{}` is ignored by Roster", entry.key))
-            .help(format!("did you mean `{KEY}`?"));
-    }
-    let entry = volume.extensions().find(|entry| entry.key == KEY)?;
+pub(super) fn of_volume(
+    context: &mut Context<'_>,
+    volume: &Fields<'_>,
+    is_own_directory: bool,
+    default: Option<SnapshotPolicy>,
+) -> Option<SnapshotPolicy> {
+    let Some(entry) = volume.entry(KEY) else { return default.filter(|_| is_own_directory) };
+    let policy = policy(context, entry)?;
     if !is_own_directory {
         let help = "set it in the file that creates the volume, or use the file server's own snapshots";
         context.error(entry.key_span, format!("`{KEY}` cannot be used with `external` or `driver_opts`")).help(help);
         return None;
     }
-    let policy = match &entry.value.value {
-        Value::Mapping(_) => long_form(context, entry)?,
-        _ => SnapshotPolicy::new(context.duration(&entry.value, KEY)?),
+    Some(policy)
+}
+
+/// The location of the key in this mapping, unless it turns snapshots off.
+pub(super) fn request(mapping: &Node) -> Option<Span> {
+    mapping.entry(KEY).filter(|entry| entry.value.boolean() != Some(false)).map(|entry| entry.key_span)
+}
+
+/// Warns of the top-level keys of included and extended files, unless the main file decides for the whole stack.
+pub(super) fn warn_of_other_files(context: &mut Context<'_>, root: &Node, requests: &[Span]) {
+    if root.entry(KEY).is_some() {
+        return;
+    }
+    for span in requests {
+        let message = format!("`{KEY}` is ignored at the top of an included or extended file");
+        context.warning(*span, message).help("add it to the top of the main Compose file, where it covers all files");
+    }
+}
+
+/// `None` for `false`, and after an error.
+fn policy(context: &mut Context<'_>, entry: &Entry) -> Option<SnapshotPolicy> {
+    let policy = match (&entry.value.value, entry.value.boolean()) {
+        (_, Some(false)) => return None,
+        (_, Some(true)) | (Value::Null | Value::Sequence(_), _) => {
+            let help = format!("write `{KEY}: 1h`, `hourly`, `daily`, or `{{every: 1h, keep: 5}}`");
+            context.error(entry.value.span, format!("`{KEY}` needs an interval")).help(help);
+            return None;
+        }
+        (Value::Mapping(_), None) => long_form(context, entry)?,
+        (_, None) => SnapshotPolicy::new(interval(context, &entry.value, KEY)?),
     };
     if let Err(rule) = policy.check() {
         context.error(entry.value.span, format!("`{KEY}` is out of range")).help(rule);
     }
     Some(policy)
+}
+
+fn interval(context: &mut Context<'_>, node: &Node, key: &str) -> Option<Duration> {
+    let text = context.text(node, key)?;
+    match NAMED_INTERVALS.iter().find(|(name, _)| name.eq_ignore_ascii_case(text)) {
+        Some((_, interval)) => Some(*interval),
+        None => context.duration(node, key),
+    }
 }
 
 fn long_form(context: &mut Context<'_>, entry: &Entry) -> Option<SnapshotPolicy> {
@@ -40,7 +91,7 @@ fn long_form(context: &mut Context<'_>, entry: &Entry) -> Option<SnapshotPolicy>
         context.error(entry.key_span, format!("`{KEY}` has no `every`")).help("set the interval: `every: 1h`");
         return None;
     };
-    let mut policy = SnapshotPolicy::new(context.duration(every, "every")?);
+    let mut policy = SnapshotPolicy::new(interval(context, every, "every")?);
     if let Some(node) = fields.get("keep") {
         policy.keep = context.integer(node, "keep", SnapshotPolicy::KEEP)?.try_into().ok()?;
     }
@@ -48,12 +99,4 @@ fn long_form(context: &mut Context<'_>, entry: &Entry) -> Option<SnapshotPolicy>
         policy.max_pause = context.duration(node, "max_pause")?;
     }
     Some(policy)
-}
-
-/// Warns of the key in a service or a mount, whose author would believe that the data is protected.
-pub(super) fn warn_if_misplaced(context: &mut Context<'_>, fields: &Fields<'_>) {
-    if let Some(entry) = fields.extensions().find(|entry| entry.key == KEY) {
-        let help = "move it to the volume's entry below the top-level `volumes`";
-        context.warning(entry.key_span, format!("`{KEY}` has no effect here")).help(help);
-    }
 }

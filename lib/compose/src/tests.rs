@@ -13,6 +13,7 @@ use super::*;
 
 mod autoscale;
 mod builds;
+mod extensions;
 mod health;
 mod http;
 mod placement;
@@ -25,6 +26,7 @@ mod several_files;
 #[cfg(test)]
 mod spellings;
 mod updates;
+mod volume_snapshots;
 mod volumes;
 
 fn in_folder(directory: &str, text: &str) -> Given {

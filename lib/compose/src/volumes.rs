@@ -4,12 +4,12 @@
 //! cluster-wide name: `STACK_KEY`, or the value of `name`. A name with `{{.Task.Slot}}` stays a template, which
 //! the controller expands for each replica.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use roster_model::{
     collect::CollectBTree,
     id::{SLOT_PLACEHOLDER, ServiceName, StackName, VolumeName},
-    spec::{FileSystem, Mount, ServiceSpec, VolumeSpec},
+    spec::{FileSystem, Mount, ServiceSpec, SnapshotPolicy, VolumeSpec},
 };
 
 use super::{
@@ -38,13 +38,15 @@ pub(super) fn key(context: &mut Context<'_>, span: Span, text: &str) -> Option<V
 }
 
 /// Returns the volumes in use, and replaces the keys in the services' mounts with their cluster-wide names.
+/// `snapshots` is the stack's policy, the default for its volumes.
 pub(super) fn resolve(
     context: &mut Context<'_>,
     root: &Node,
     stack: &StackName,
+    snapshots: Option<SnapshotPolicy>,
     services: &mut BTreeMap<ServiceName, ServiceSpec>,
 ) -> BTreeMap<VolumeName, VolumeSpec> {
-    let declared = declared(context, root, stack);
+    let declared = declared(context, root, stack, snapshots);
     let mut used = BTreeMap::new();
     for (service, spec) in services {
         let conflict = spec.volume_template_conflict();
@@ -94,30 +96,58 @@ fn child<'n>(node: &'n Node, key: &str) -> Option<&'n Node> {
 
 /// The location at which a service refers to the volume.
 fn place(root: &Node, service: &str, key: &str) -> Option<Span> {
-    let volumes = child(child(child(root, "services")?, service)?, "volumes")?;
-    let Value::Sequence(items) = &volumes.value else { return None };
-    let names = |item: &&Node| match &item.value {
-        Value::Scalar { text, .. } => text.split(':').next() == Some(key),
-        _ => {
-            matches!(child(item, "source").map(|source| &source.value), Some(Value::Scalar { text, .. }) if text == key)
-        }
+    let service = child(child(root, "services")?, service)?;
+    mounts(service).iter().find(|mount| source(mount) == Some(key)).map(|mount| mount.span)
+}
+
+fn mounts(service: &Node) -> &[Node] {
+    match child(service, "volumes").map(|volumes| &volumes.value) {
+        Some(Value::Sequence(items)) => items,
+        _ => &[],
+    }
+}
+
+/// A mount's source as it is written.
+fn source(mount: &Node) -> Option<&str> {
+    match (&mount.value, child(mount, "source").map(|source| &source.value)) {
+        (Value::Scalar { text, .. }, _) => text.split(':').next(),
+        (_, Some(Value::Scalar { text, .. })) => Some(text),
+        _ => None,
+    }
+}
+
+/// Warns of `x-snapshots` on a volume that is never created. Its author probably mounts `./KEY`, and believes that this
+/// is protected.
+pub(super) fn warn_of_unmounted_snapshots(context: &mut Context<'_>, root: &Node) {
+    let section = |key| child(root, key).map(|node| &node.value);
+    let (Some(Value::Mapping(services)), Some(Value::Mapping(volumes))) = (section("services"), section("volumes"))
+    else {
+        return;
     };
-    items.iter().find(names).map(|item| item.span)
+    let mounted: HashSet<&str> = services.iter().flat_map(|service| mounts(&service.value)).filter_map(source).collect();
+    for Entry { key, value, .. } in volumes.iter().filter(|volume| !mounted.contains(volume.key.as_str())) {
+        let Some(span) = snapshots::request(value) else { continue };
+        let message = format!("`{}` has no effect, because no service mounts the volume {}", snapshots::KEY, quoted(key));
+        context.warning(span, message).help(format!(
+            "mount it as `{key}:/PATH`; `{}` at the top of the file also covers project directories such as `./{key}`",
+            snapshots::KEY
+        ));
+    }
 }
 
 /// By key: the name, which may still have [`SERVICE_PLACEHOLDER`], and the spec.
 type Declared = BTreeMap<String, Option<(String, VolumeSpec)>>;
 
-fn declared(context: &mut Context<'_>, root: &Node, stack: &StackName) -> Declared {
+fn declared(context: &mut Context<'_>, root: &Node, stack: &StackName, snapshots: Option<SnapshotPolicy>) -> Declared {
     let Some(node) = child(root, "volumes").filter(|node| !node.is_null()) else { return Declared::new() };
     let entries = context.mapping(node, "`volumes`").unwrap_or_default();
-    entries.iter().map(|entry| (entry.key.clone(), volume(context, entry, stack))).collect_map()
+    entries.iter().map(|entry| (entry.key.clone(), volume(context, entry, stack, snapshots))).collect_map()
 }
 
-fn volume(context: &mut Context<'_>, entry: &Entry, stack: &StackName) -> Option<(String, VolumeSpec)> {
+fn volume(context: &mut Context<'_>, entry: &Entry, stack: &StackName, snapshots: Option<SnapshotPolicy>) -> Option<(String, VolumeSpec)> {
     let of_stack = format!("{stack}_{}", entry.key);
     if entry.value.is_null() {
-        return Some((checked(context, entry.key_span, &of_stack)?.into(), VolumeSpec::default()));
+        return Some((checked(context, entry.key_span, &of_stack)?.into(), VolumeSpec { snapshots, ..VolumeSpec::default() }));
     }
     let fields = context.fields(&entry.value, &NAMED_VOLUME)?;
     let (external, old_name) = external(context, &fields);
@@ -131,7 +161,9 @@ fn volume(context: &mut Context<'_>, entry: &Entry, stack: &StackName) -> Option
         let message = "a volume for each replica cannot be `external` or have `driver_opts`";
         context.error(span, message).help("remove that key; a replica uses an existing volume that has its name");
     }
-    let snapshots = snapshots::read(context, &fields, !external && fields.get("driver_opts").is_none());
+    let is_own_directory = !external && fields.get("driver_opts").is_none_or(Node::is_empty);
+    let snapshots = snapshots::of_volume(context, &fields, is_own_directory, snapshots);
+    let no_snapshots = fields.get(snapshots::KEY).and_then(Node::boolean) == Some(false);
     if external {
         for key in ["driver", "driver_opts", "labels"] {
             if let Some(other) = fields.entry(key) {
@@ -139,7 +171,7 @@ fn volume(context: &mut Context<'_>, entry: &Entry, stack: &StackName) -> Option
                 context.error(other.key_span, message).help(format!("remove `{key}`, or `external`"));
             }
         }
-        return Some((name, VolumeSpec { external, ..VolumeSpec::default() }));
+        return Some((name, VolumeSpec { external, no_snapshots, ..VolumeSpec::default() }));
     }
     if let Some(node) = fields.get("driver")
         && let Some(driver) = context.text(node, "driver").filter(|driver| !matches!(*driver, "local" | "default" | ""))
@@ -150,7 +182,7 @@ fn volume(context: &mut Context<'_>, entry: &Entry, stack: &StackName) -> Option
     }
     let file_system = fields.get("driver_opts").and_then(|node| file_system(context, node));
     let labels = fields.get("labels").map(|node| deploy::labels(context, node)).unwrap_or_default();
-    Some((name, VolumeSpec { file_system, labels, external, snapshots, no_snapshots: false }))
+    Some((name, VolumeSpec { file_system, labels, external, snapshots, no_snapshots }))
 }
 
 /// Validates a name, and removes the spaces that Go's templates allow inside the braces.

@@ -32,6 +32,8 @@ pub(super) const EMPTY_HELP: &str = "a Compose file begins with `services:`";
 pub struct Node {
     pub span: Span,
     pub(super) mark: Mark,
+    /// Whether it is written with `&name`. The copies that aliases make are not.
+    pub(super) has_anchor: bool,
     pub value: Value,
 }
 
@@ -69,7 +71,7 @@ pub struct Entry {
 
 impl Node {
     pub(super) fn new(span: Span, value: Value) -> Self {
-        Self { span, mark: Mark::Merge, value }
+        Self { span, mark: Mark::Merge, has_anchor: false, value }
     }
 
     pub fn is_null(&self) -> bool {
@@ -89,6 +91,16 @@ impl Node {
     pub(super) fn entry(&self, key: &str) -> Option<&Entry> {
         match &self.value {
             Value::Mapping(entries) => entries.iter().find(|entry| entry.key == key),
+            _ => None,
+        }
+    }
+
+    /// The value of `true` and `false`, and of YAML 1.1's other words for them.
+    pub(super) fn boolean(&self) -> Option<bool> {
+        let Value::Scalar { text, .. } = &self.value else { return None };
+        match text.to_ascii_lowercase().as_str() {
+            "true" | "yes" | "y" | "on" => Some(true),
+            "false" | "no" | "n" | "off" => Some(false),
             _ => None,
         }
     }
@@ -281,13 +293,13 @@ impl<'a> Builder<'a> {
             }
             _ => return Err(self.stop(span, "a value is missing here", "write the value after the key")),
         };
-        let node = Node { span, mark, value };
+        let node = Node { span, mark, has_anchor: false, value };
         if anchor != 0 {
             // Charge the copy too: nested anchors would multiply the size of their content by their depth.
             self.spend(node.cost(), span)?;
             self.anchors.insert(anchor, Some(node.clone()));
         }
-        Ok(node)
+        Ok(Node { has_anchor: anchor != 0, ..node })
     }
 
     fn too_deep(&mut self, span: Span) -> Stop {

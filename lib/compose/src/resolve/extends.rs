@@ -146,7 +146,9 @@ impl Extender<'_, '_> {
         let documents = self.resolver.parse(source, directory, &self.variables)?;
         let (sources, diagnostics) = (&self.resolver.sources, &mut *self.resolver.diagnostics);
         let merged = documents.into_iter().reduce(|base, over| merge(base, over, &[], sources, diagnostics));
-        let Some(Value::Mapping(entries)) = merged.map(|merged| merged.value) else { return Some(Vec::new()) };
+        let Some(merged) = merged else { return Some(Vec::new()) };
+        self.resolver.note_snapshots(&merged);
+        let Value::Mapping(entries) = merged.value else { return Some(Vec::new()) };
         match entries.into_iter().find(|entry| entry.key == "services").map(|entry| entry.value.value) {
             Some(Value::Mapping(services)) => Some(services),
             _ => Some(Vec::new()),

@@ -44,6 +44,7 @@ pub(super) fn apply(resolver: &mut Resolver<'_>, document: &mut Node, including:
     let includes: Vec<Include> = items.iter().filter_map(|item| read(&mut context, item)).collect();
     for include in includes {
         let Some(mut model) = load(resolver, include, including) else { continue };
+        resolver.note_snapshots(&model);
         if let Value::Mapping(entries) = &mut model.value {
             entries.retain(|entry| ADDED.contains(&entry.key.as_str()));
         }

@@ -96,7 +96,6 @@ fn keys_without_a_meaning_here_are_warned_of() {
                 deploy: {placement: {}, rollback_config: {order: stop-first}, update_config: {failure_action: rollback}}\n    \
                 cgroup: private\n    depends_on: []\n    links: null\n";
     insta::assert_snapshot!(output(text).join("\n"), @r#"
-    `version` is obsolete and ignored
     the log driver "syslog" has no effect: the nodes keep all logs
     the log option "max-size: -1" has no effect
     the log option "tag: a" has no effect

@@ -1,6 +1,6 @@
 //! Named volumes: their use in services and their top-level declarations.
 
-use roster_model::spec::{FileSystem, SnapshotPolicy, VolumeSpec};
+use roster_model::spec::{FileSystem, VolumeSpec};
 
 use super::*;
 
@@ -129,19 +129,4 @@ volumes: {data: {name: '{{ .Service.Name }}-{{ .Task.Slot }}'}}
     let template: roster_model::id::VolumeName = declared[0].0.parse().expect("a name");
     let replica = |name: &str| template.replica_of(&name.parse().expect("a name"));
     assert_eq!(["shop_web-12", "shop_web-012", "shop_web-0", "shop_web-"].map(replica), [Some(12), None, None, None]);
-}
-
-#[test]
-fn snapshots_have_a_short_and_a_long_form() {
-    let policy = |value: &str| {
-        let text =
-            format!("services: {{web: {{image: a, volumes: ['d:/d']}}}}\nvolumes: {{d: {{x-snapshots: {value}}}}}");
-        volumes(&text).0[0].1.snapshots.unwrap()
-    };
-    let hourly = SnapshotPolicy { every: Duration::from_secs(3600), keep: 2, max_pause: Duration::from_secs(10) };
-    assert_eq!(policy("1h"), hourly);
-    assert_eq!(
-        policy("{every: 60m, keep: 5, max_pause: 1.5s}"),
-        SnapshotPolicy { keep: 5, max_pause: Duration::from_millis(1500), ..hourly }
-    );
 }
