@@ -75,7 +75,19 @@ pub(super) const BUILD: Section = Section {
 pub(super) const ROOT: Section = Section {
     name: "the file",
     path: "",
-    known: &["version", "name", "include", "services", "networks", "volumes", "secrets", "configs", "x-snapshots", "x-send", "x-disabled-services"],
+    known: &[
+        "version",
+        "name",
+        "include",
+        "services",
+        "networks",
+        "volumes",
+        "secrets",
+        "configs",
+        "x-snapshots",
+        "x-send",
+        "x-disabled-services",
+    ],
     later: &[plain("models")],
 };
 
@@ -288,7 +300,18 @@ const UPDATE_KEYS: &[&str] = &["parallelism", "delay", "order", "monitor", "fail
 pub(super) const HEALTHCHECK: Section = Section {
     name: "`healthcheck`",
     path: "`healthcheck`",
-    known: &["test", "interval", "timeout", "retries", "start_period", "start_interval", "disable", "x-http", "x-tcp", "x-grpc"],
+    known: &[
+        "test",
+        "interval",
+        "timeout",
+        "retries",
+        "start_period",
+        "start_interval",
+        "disable",
+        "x-http",
+        "x-tcp",
+        "x-grpc",
+    ],
     later: &[],
 };
 
@@ -373,8 +396,12 @@ pub(super) const VOLUME_OPTIONS: Section =
     Section { name: "`volume`", path: "", known: &["labels", "nocopy", "subpath"], later: &[] };
 
 /// Keys of an entry of the top-level `volumes`.
-pub(super) const NAMED_VOLUME: Section =
-    Section { name: "a volume", path: "", known: &["name", "external", "driver", "driver_opts", "labels", "x-snapshots"], later: &[] };
+pub(super) const NAMED_VOLUME: Section = Section {
+    name: "a volume",
+    path: "",
+    known: &["name", "external", "driver", "driver_opts", "labels", "x-snapshots"],
+    later: &[],
+};
 
 pub(super) const SNAPSHOTS: Section =
     Section { name: "`x-snapshots`", path: "", known: &["every", "keep", "max_pause"], later: &[] };

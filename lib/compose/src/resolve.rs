@@ -38,7 +38,13 @@ pub(super) struct Resolver<'a> {
 
 impl<'a> Resolver<'a> {
     pub(super) fn new(diagnostics: &'a mut Diagnostics) -> Self {
-        Self { sources: Sources::default(), diagnostics, snapshots_of_other_files: Vec::new(), expanded: 0, left: MAX_EXPANDED }
+        Self {
+            sources: Sources::default(),
+            diagnostics,
+            snapshots_of_other_files: Vec::new(),
+            expanded: 0,
+            left: MAX_EXPANDED,
+        }
     }
 
     pub(super) fn context(&mut self) -> Context<'_> {

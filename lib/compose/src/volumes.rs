@@ -124,10 +124,12 @@ pub(super) fn warn_of_unmounted_snapshots(context: &mut Context<'_>, root: &Node
     else {
         return;
     };
-    let mounted: HashSet<&str> = services.iter().flat_map(|service| mounts(&service.value)).filter_map(source).collect();
+    let mounted: HashSet<&str> =
+        services.iter().flat_map(|service| mounts(&service.value)).filter_map(source).collect();
     for Entry { key, value, .. } in volumes.iter().filter(|volume| !mounted.contains(volume.key.as_str())) {
         let Some(span) = snapshots::request(value) else { continue };
-        let message = format!("`{}` has no effect, because no service mounts the volume {}", snapshots::KEY, quoted(key));
+        let message =
+            format!("`{}` has no effect, because no service mounts the volume {}", snapshots::KEY, quoted(key));
         context.warning(span, message).help(format!(
             "mount it as `{key}:/PATH`; `{}` at the top of the file also covers project directories such as `./{key}`",
             snapshots::KEY
@@ -144,10 +146,18 @@ fn declared(context: &mut Context<'_>, root: &Node, stack: &StackName, snapshots
     entries.iter().map(|entry| (entry.key.clone(), volume(context, entry, stack, snapshots))).collect_map()
 }
 
-fn volume(context: &mut Context<'_>, entry: &Entry, stack: &StackName, snapshots: Option<SnapshotPolicy>) -> Option<(String, VolumeSpec)> {
+fn volume(
+    context: &mut Context<'_>,
+    entry: &Entry,
+    stack: &StackName,
+    snapshots: Option<SnapshotPolicy>,
+) -> Option<(String, VolumeSpec)> {
     let of_stack = format!("{stack}_{}", entry.key);
     if entry.value.is_null() {
-        return Some((checked(context, entry.key_span, &of_stack)?.into(), VolumeSpec { snapshots, ..VolumeSpec::default() }));
+        return Some((
+            checked(context, entry.key_span, &of_stack)?.into(),
+            VolumeSpec { snapshots, ..VolumeSpec::default() },
+        ));
     }
     let fields = context.fields(&entry.value, &NAMED_VOLUME)?;
     let (external, old_name) = external(context, &fields);

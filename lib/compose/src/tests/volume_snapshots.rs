@@ -73,7 +73,8 @@ volumes:
 fn a_top_level_value_that_is_no_policy_is_a_warning() {
     let mut all = String::new();
     for value in ["true", "soon", "0s", "[a]", "{bucket: b}", "{every: 1h, kep: 3}", "{every: 1h, keep: 0}", ""] {
-        let text = format!("x-snapshots: {value}\nservices: {{db: {{image: a, volumes: ['d:/d']}}}}\nvolumes: {{d: {{}}}}");
+        let text =
+            format!("x-snapshots: {value}\nservices: {{db: {{image: a, volumes: ['d:/d']}}}}\nvolumes: {{d: {{}}}}");
         let (stack, warnings) = read_with(&text, &[]).unwrap_or_else(|problems| panic!("{text}\n{problems}"));
         assert!(stack.snapshots.is_none() && intervals(&stack).is_empty() && !warnings.is_empty(), "{value}");
         all.extend(warnings.iter().map(|warning| format!("{warning}\n")));
