@@ -6,6 +6,8 @@ mod group;
 mod moment;
 mod schedule;
 mod scheduled;
+#[cfg(test)]
+mod tests;
 
 use std::{collections::BTreeSet, slice, sync::Arc, time::Duration};
 

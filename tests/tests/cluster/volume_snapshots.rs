@@ -2,6 +2,7 @@
 
 mod databases;
 mod faults;
+mod one_moment;
 mod other_copies;
 mod rollback;
 
@@ -196,6 +197,27 @@ fn scheduled_snapshots_expire_skip_unchanged_data_and_fill_no_disk() {
         if left.0.is_empty() && left.1.is_empty() { Ok(()) } else { Err(left) }
     });
     drop(disk);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_reverted_vm_is_noticed_when_it_returns() {
+    let cluster = TestCluster::up(2, 1);
+    let spec = spec("x-snapshots: 1h");
+    apply_on_h2(&cluster, &spec);
+    let reboot = |while_off: fn(&TestCluster, &str)| {
+        cluster.kill("h2");
+        while_off(&cluster, "h2");
+        cluster.start("h2");
+        until_prints(&cluster, &["exec", "db", "cat", "/data/rows"], "monday");
+    };
+    write(&cluster, "monday");
+    reboot(TestCluster::snapshot);
+    write(&cluster, "friday");
+    cluster.apply(&spec.replace("sleep inf", "sleep 1d"));
+    reboot(TestCluster::revert);
+    until_copied(&cluster, "last snapshot before its disk was reverted, kept", "friday");
     cluster.down();
 }
 

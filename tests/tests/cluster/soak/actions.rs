@@ -211,8 +211,7 @@ impl<'a> Soak<'a> {
     }
 
     fn apply_writer(&self) {
-        let file =
-            self.cluster.spec(&self.writer.spec(self.writer_name).replace("{data: {}}", "{data: {x-snapshots: 5s}}"));
+        let file = self.cluster.spec(&format!("{}x-snapshots: 5s\n", self.writer.spec(self.writer_name)));
         retry(self.cluster, &["apply", "--prune", "--detach", &file.to_string_lossy()]);
     }
 
