@@ -266,6 +266,10 @@ impl Handlers for HostHandlers {
 
     async fn resolve(&self, asked: wire::ImageResolve) -> Result<wire::ImageSeen, Failure> {
         let (reference, credentials) = (asked.reference, asked.credentials.map(Into::into));
+        if asked.config {
+            let config = self.images.remote_config(&reference).await?.into();
+            return Ok(wire::ImageSeen { reference, config, ..Default::default() });
+        }
         let (digest, architectures) = match asked.architectures {
             true => self.images.remote_architectures(&reference, credentials).await?,
             false if !asked.variant.is_empty() => {

@@ -18,6 +18,7 @@ pub mod filter;
 mod history;
 pub(crate) mod images;
 mod incidents;
+mod inspection;
 mod inventory;
 mod kept;
 mod library;
@@ -177,12 +178,16 @@ impl Control for Api {
         if !is_trusted {
             volumes::ignore_passwords(&state, &mut stack);
         }
-        let mut found = self.findings(&state, &stack, known, is_trusted).await;
+        let (mut found, inspection) = tokio::join!(
+            self.findings(&state, &stack, known, is_trusted),
+            inspection::inspect(self, &state, &stack, is_trusted),
+        );
         if is_file || is_rollback {
             add_apply_rules(&mut found, &state, is_rollback);
         }
-        let mut response =
-            self.plan_of(Arc::clone(&state), stack, request.prune, found, request.choices, caller).await?;
+        let mut response = self
+            .plan_of(Arc::clone(&state), stack, request.prune, (found, inspection), request.choices, caller)
+            .await?;
         if let Some(plan) = &mut response.plan {
             volumes::anonymous::warn_of_earlier_data(&self.broker, &state, plan).await;
         }
@@ -218,7 +223,7 @@ impl Control for Api {
         found.project = owners::checked_project(&state, request.project)?;
         let command = Command::PutStack { stack: stack.clone(), prune, base, record, found: Box::new(found.clone()) };
         // Run both concurrently, so that the rollout does not wait for the plan that describes it.
-        let plan = self.plan_of(state, stack, prune, found, false, requester.name());
+        let plan = self.plan_of(state, stack, prune, (found, Default::default()), false, requester.name());
         let (plan, changed) = tokio::join!(plan, refusals::propose(&self.cluster, requester, command));
         let changed = changed?;
         Ok(Response::new(wire::ApplyResponse { version: changed.version.0, plan: plan?.plan }))

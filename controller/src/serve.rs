@@ -54,8 +54,8 @@ const MAX_PENDING_RESETS: usize = 64;
 const KEEPALIVE: Duration = Duration::from_secs(20);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-const NO_CLUSTER: &str =
-    "this controller is in no cluster yet: `rctl cluster init` or `rctl cluster join TOKEN --controller`";
+const NO_CLUSTER: &str = "this controller is in no cluster yet: `rctl cluster init` or `rctl cluster join TOKEN \
+                          --controller`. If this host's cluster has lost its controllers, see `rctl cluster restore --help`";
 
 /// All gRPC services. Clones share them.
 #[derive(Clone, Debug)]

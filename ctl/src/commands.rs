@@ -83,7 +83,7 @@ pub async fn run(mut cli: Cli) -> Result<Outcome, Error> {
         Command::Rollback(args) => rollback::run(args, &mut connect().await?, &options).await,
         Command::Rollout(args) => rollout::run(args, &mut connect().await?, &options).await,
         Command::Why(args) => why::run(args, connect, &options).await,
-        Command::Ps(args) => list::tasks(args, &mut connect().await?, &options).await,
+        Command::Ps(args) => list::tasks(args, &mut connect().await?).await,
         Command::Services(args) => list::services(args, &mut connect().await?).await,
         Command::Node(args) => node::run(args, &options).await,
         Command::Network(args) => network::run(args, &options).await,

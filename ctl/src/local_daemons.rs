@@ -11,6 +11,8 @@ use roster_util::exit_reason::ExitReason;
 
 use crate::{error::Error, render};
 
+const LOST_CONTROLLERS: &str = "If the hosts of all controllers are lost, `rctl cluster restore --help` shows how to get the stacks and their data back.";
+
 /// The text of a command's error, with the local daemons' problems if they may have caused it.
 pub fn explain(error: &Error, options: &ConnectOptions) -> String {
     let text = render::error(error);
@@ -30,12 +32,25 @@ pub fn explain(error: &Error, options: &ConnectOptions) -> String {
         {
             describe("error", "controller", &reason) + agent_warning().as_str()
         }
+        _ if may_have_lost_controllers(error) => format!("{text}\n{LOST_CONTROLLERS}\n{}", warnings(options)),
         _ => format!("{text}\n{}", warnings(options)),
     };
     text + [AGENT_NOTICE_FILE, AGENT_REFUSAL_FILE]
         .map(|name| fs::read_to_string(agent_run_dir().join(name)).unwrap_or_default())
         .concat()
         .as_str()
+}
+
+/// Whether a cluster has existed: rctl knows the addresses of its controllers, or runs on one of its nodes.
+fn may_have_lost_controllers(error: &Error) -> bool {
+    use roster_client::Error::{ContextUnreachable, NoneReachable, Unreachable};
+    match error {
+        Error::Connection(ContextUnreachable { .. } | NoneReachable(_)) => true,
+        Error::Connection(Unreachable { endpoint, .. }) => {
+            !matches!(endpoint.parse(), Ok(Endpoint::Unix(_))) || agent_run_dir().exists()
+        }
+        _ => false,
+    }
 }
 
 /// A warning for each local daemon whose last run ended with an error.

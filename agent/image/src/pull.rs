@@ -104,6 +104,13 @@ pub(super) async fn architectures(
     Ok((Digest::of(&bytes), architectures))
 }
 
+/// The configuration of the image that this host would pull.
+pub(super) async fn config(store: &Arc<Store>, name: &Name) -> Result<Vec<u8>, ImageError> {
+    let pull = Pull { name, store, registries: &store.registries };
+    let (manifest, _) = pull.manifest().await?;
+    pull.config(manifest.config()).await
+}
+
 /// Like [`resolve`], but returns the manifest for this architecture if the name resolves to an index.
 pub(super) async fn variant(
     store: &Arc<Store>,

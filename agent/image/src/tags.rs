@@ -175,6 +175,7 @@ impl ImageStore {
             pushed,
             architectures: Vec::new(),
             id: id.to_string(),
+            config: Default::default(),
         })
     }
 
@@ -198,6 +199,11 @@ impl ImageStore {
     ) -> Result<(String, Vec<String>), ImageError> {
         let (digest, architectures) = pull::architectures(&self.store, &Name::parse(reference)?, credentials).await?;
         Ok((digest.to_string(), architectures.into_iter().collect()))
+    }
+
+    /// The configuration of the image that a pull would get, without its layers.
+    pub async fn remote_config(&self, reference: &str) -> Result<Vec<u8>, ImageError> {
+        pull::config(&self.store, &Name::parse(reference)?).await
     }
 
     /// Returns the digest of the manifest that the name currently resolves to at its registry. `download` uses GET

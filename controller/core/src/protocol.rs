@@ -154,6 +154,10 @@ pub const CREATORS: u32 = 9;
 /// The version that added `x-snapshots` for a whole stack, exempt volumes, and snapshots of several groups at one moment.
 pub const STACK_SNAPSHOTS: u32 = 9;
 
+/// The version that added reverts that create their volumes or continue without lost data, and the records of restored
+/// and unknown data.
+pub const RECOVERY: u32 = 9;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {

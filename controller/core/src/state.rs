@@ -79,7 +79,7 @@ pub use self::{
     apply::Applied,
     brake::{Brake, WINDOW as BRAKE_WINDOW},
     codec::CodecError,
-    directories::{Directory, Presence},
+    directories::{Directory, Presence, Relocation},
     files::StoredFile,
     history::{History, Record, Revision},
     limits::{
@@ -107,7 +107,7 @@ pub use self::{
     timeline::{Forgotten, Pack, Timeline},
     usage::{VolumeUse, VolumeUsers},
     volume_copies::{CopyReason, VolumeCopy},
-    volume_moves::{MoveOptions, MovePhase, MoveStep, MovedVolume, VolumeMove},
+    volume_moves::{LostData, MoveOptions, MovePhase, MoveStep, MovedVolume, VolumeMove},
     volumes::{Abandoned, Hold, Volume},
 };
 use self::{
@@ -210,6 +210,9 @@ pub struct Service {
     /// What the nodes have reported so far about the bind mount sources that the service is pinned to.
     #[serde(default, skip_serializing_if = "is_default")]
     pub directories: BTreeMap<PathBuf, Directory>,
+    /// The bind mount sources whose files a revert has left on a lost node.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub relocations: BTreeMap<PathBuf, Relocation>,
     /// A replica was seen with an anonymous volume, which an image's `VOLUME` creates without the spec declaring it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_image_volumes: bool,
@@ -296,6 +299,7 @@ impl Service {
             unmeasured: None,
             runs: None,
             directories: BTreeMap::new(),
+            relocations: BTreeMap::new(),
             has_image_volumes: false,
             stops_last: false,
             successors: BTreeSet::new(),

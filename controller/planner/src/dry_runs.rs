@@ -1,5 +1,6 @@
 //! Runs the planner on a copy of the state, to predict what a change would do.
 
+pub(crate) mod inspection;
 pub(crate) mod moves;
 pub(crate) mod preview;
 pub(crate) mod simulate;

@@ -56,6 +56,7 @@ pub use self::{
     check::{Violation, check, check_plan},
     clock::Clock,
     dry_runs::{
+        inspection::Inspection,
         moves::{Rebalancing, ReplicaMove, moves, rebalanced},
         preview::{dry_run, effects, preview},
         simulate::{Loss, SimulatedNode, lose, simulate, unplaced},

@@ -15,6 +15,7 @@ mod sticky_node;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -164,6 +165,14 @@ impl<'a> Requirements<'a> {
     /// Lifts the restriction to the nodes that have these volumes.
     pub(crate) fn without_volumes(mut self, moved: &BTreeSet<VolumeName>) -> Self {
         self.pins.retain(|pin| !matches!(pin.data, Data::Volume(name) if moved.contains(name)));
+        self
+    }
+
+    /// Lifts the restriction to the nodes that have these sources of the services' bind mounts.
+    pub(crate) fn without_directories(mut self, lost: &BTreeSet<(ServiceId, PathBuf)>) -> Self {
+        let service = self.service;
+        let is_lost = |source: &Path| lost.iter().any(|(id, path)| id == service && path == source);
+        self.pins.retain(|pin| !matches!(pin.data, Data::Directory(source) if is_lost(source)));
         self
     }
 
@@ -349,6 +358,7 @@ impl Hosts {
         state: &ClusterState,
         group: &[(Requirements<'_>, u64)],
         preferred: Option<&NodeId>,
+        avoided: Option<&NodeId>,
     ) -> Option<NodeId> {
         let (first, _) = group.first()?;
         let peers: Vec<_> = group.iter().map(|(requirements, _)| peer_counts(state, requirements)).collect();
@@ -371,6 +381,7 @@ impl Hosts {
                 filter::rejection(host, first).is_some(),
                 is_full || refuses_any,
                 Some(&host.node.id) != preferred,
+                Some(&host.node.id) == avoided,
                 score::rank(host, peers.iter().filter_map(|counts| counts.get(&host.node.id)).sum()),
             )
         };

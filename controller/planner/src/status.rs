@@ -3,5 +3,6 @@
 pub(crate) mod assessment;
 mod certificates;
 pub(crate) mod choices;
+mod data_remedies;
 mod data_warnings;
 pub(crate) mod view;

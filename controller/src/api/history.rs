@@ -217,6 +217,8 @@ fn changes(before: Option<&StackSpec>, after: &StackSpec) -> Vec<ServicePlan> {
         directories: Vec::new(),
         warnings: Vec::new(),
         docker_api: None,
+        has_data: false,
+        found_snapshots: Vec::new(),
     };
     let gone =
         earlier.keys().filter(|name| !after.services.contains_key(*name) && !after.disabled_services.contains(name));

@@ -3,6 +3,7 @@
 
 pub(crate) mod architectures;
 pub(super) mod creators;
+pub(super) mod declared_volumes;
 pub(super) mod gc;
 mod import;
 pub(super) mod remove;

@@ -79,12 +79,16 @@ pub(super) async fn refuse_last_copies(api: &Api, node: &NodeId) -> Result<(), S
     )
 }
 
-/// The copies on the node that only a user may delete, and the others if their volume's own node is lost.
+/// The copies on the node that only a user may delete, the snapshots from before a stack's last change, which no later
+/// one replaces, and the other copies if their volume's own node is lost.
 fn irreplaceable_copies(state: &ClusterState, node: &NodeId) -> Vec<String> {
     let mut names = Vec::new();
     for copy in state.volume_copies.values().filter(|copy| copy.node == *node && copy.is_restorable()) {
+        let before_changes = state.copies_of(&copy.of).filter(|it| it.is_restorable() && !it.revisions.is_empty());
         if copy.role == CopyRole::Kept || state.owner_of(&copy.of).is_ok_and(|(owner, _)| !state.node_is_ready(owner)) {
             names.push(copy.name.to_string());
+        } else if before_changes.max_by_key(|other| other.order()) == Some(copy) {
+            names.push(format!("{} (from before the last change, for `rctl rollback --data`)", copy.name));
         }
     }
     names

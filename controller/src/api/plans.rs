@@ -9,7 +9,7 @@ use roster_controller_core::state::{
     ClusterState, Service,
     command::{Command, ContainerChange, Findings},
 };
-use roster_controller_planner::{choice_of_slots, choices, dry_run, effects};
+use roster_controller_planner::{Inspection, choice_of_slots, choices, dry_run, effects};
 use roster_model::{
     choice::Choice,
     collect::CollectBTree,
@@ -30,13 +30,13 @@ impl Api {
         state: Arc<ClusterState>,
         stack: StackSpec,
         prune: bool,
-        found: Findings,
+        (found, inspection): (Findings, Inspection),
         with_choices: bool,
         caller: String,
     ) -> Result<wire::PlanResponse, Status> {
         let now = self.cluster.now();
         let planned = blocking(move || {
-            let planned = dry_run(&state, &stack, prune, found, Some(&caller), now);
+            let planned = dry_run(&state, &stack, prune, found, &inspection, Some(&caller), now);
             let (plan, after) = planned.map_err(|refusal| refused_for(&state, &caller, refusal))?;
             let choices = if with_choices { choice_of_slots(&after, &stack.name) } else { BTreeMap::new() };
             Ok::<_, Status>((plan, choices))

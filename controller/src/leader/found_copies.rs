@@ -1,5 +1,7 @@
 //! Makes the records of copies match the nodes' disks. Agents set data aside themselves, in an import or when they
 //! learn that it was abandoned, and a new or restored cluster does not know the copies of its predecessor.
+//!
+//! While a volume's data is unavailable, it also records which other nodes have a directory of that name.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,17 +11,21 @@ use std::{
 
 use futures::future::join_all;
 use roster_controller_core::{
-    protocol::SNAPSHOTS,
-    state::{ClusterState, CopyReason, VolumeCopy, command::Command},
+    protocol::{RECOVERY, SNAPSHOTS},
+    state::{
+        ClusterState, CopyReason, VolumeCopy,
+        command::{Command, Findings},
+    },
 };
 use roster_model::{
+    cause::Cause,
     collect::CollectBTree,
     feature::Feature,
     id::{NodeId, Version, VolumeName},
     report::NodeVolume,
     time::Timestamp,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Stopped, volume_transfer::Failure, whenever_leading};
 use crate::{cluster::Cluster, dispatch::broker::Broker, survey};
@@ -28,6 +34,8 @@ use crate::{cluster::Cluster, dispatch::broker::Broker, survey};
 const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 /// A node whose disk hangs must not delay the others for long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// While a volume is unavailable, a user may copy its data to another node at any time.
+const OUTAGE_INTERVAL: Duration = Duration::from_secs(30);
 /// Agents shorten a volume's name to this length in the name of its replaced or abandoned data.
 const SHORTENED_NAME: usize = 64;
 
@@ -36,11 +44,18 @@ pub async fn run(cluster: Cluster, broker: Arc<Broker>) {
     whenever_leading(&cluster, || lead(&cluster, &broker)).await;
 }
 
-/// Searches each node when it becomes Ready, when a move to it ends, and when changes to the state were lost.
+/// Searches each node when it becomes Ready, when a move to it ends, when changes to the state were lost, and while a
+/// volume is unavailable.
 async fn lead(cluster: &Cluster, broker: &Arc<Broker>) -> Result<(), Stopped> {
     let (mut states, mut searched) = (cluster.watch(), BTreeMap::new());
+    let (mut unavailable, mut searched_all) = (BTreeSet::new(), Instant::now());
     loop {
         let state = states.borrow_and_update().clone();
+        let before = std::mem::replace(&mut unavailable, unavailable_volumes(&state));
+        if before != unavailable || !unavailable.is_empty() && searched_all.elapsed() >= OUTAGE_INTERVAL {
+            searched.clear();
+            searched_all = Instant::now();
+        }
         searched.retain(|node, _| can_search(&state, node));
         let mut due = Vec::new();
         for node in state.nodes.values().filter(|node| can_search(&state, &node.id)) {
@@ -60,8 +75,39 @@ async fn lead(cluster: &Cluster, broker: &Arc<Broker>) -> Result<(), Stopped> {
             }
         }
         sleep(CHECK_INTERVAL).await;
-        states.changed().await.map_err(|_| Stopped)?;
+        if let Ok(changed) = timeout(OUTAGE_INTERVAL, states.changed()).await {
+            changed.map_err(|_| Stopped)?;
+        }
     }
+}
+
+/// The volumes on nodes that are not Ready, or that lack one of their volumes.
+fn unavailable_volumes(state: &ClusterState) -> BTreeSet<VolumeName> {
+    if state.volumes.is_empty() || !state.controllers_support(RECOVERY) {
+        return BTreeSet::new();
+    }
+    let waiting = state.tasks.values().filter(|task| {
+        !task.status.state.is_terminal() && matches!(task.status.cause, Some(Cause::VolumeMissing { .. }))
+    });
+    let lacking = waiting.filter_map(|task| task.node.as_ref()).collect_set();
+    let is_failed = |node: &NodeId| !state.node_is_ready(node) || lacking.contains(node);
+    let volumes = state.volumes.values().filter(|volume| volume.nodes.keys().any(is_failed));
+    volumes.map(|volume| volume.name.clone()).collect_set()
+}
+
+/// How the volumes' `unknown_on` differs from the node's list, in the form of `Findings::unknown_data`.
+fn unknown_data(state: &ClusterState, node: &NodeId, listed: &[NodeVolume]) -> Vec<(NodeId, VolumeName, bool)> {
+    let (unavailable, mut changes) = (unavailable_volumes(state), Vec::new());
+    for volume in state.volumes.values() {
+        let is_unknown = unavailable.contains(&volume.name)
+            && !volume.all_nodes().contains(node)
+            && listed.iter().any(|found| found.name == volume.name)
+            && state.identity(volume, node).is_some_and(|identity| identity.abandoned_before.is_none());
+        if is_unknown != volume.unknown_on.contains(node) {
+            changes.push((node.clone(), volume.name.clone(), is_unknown));
+        }
+    }
+    changes
 }
 
 fn can_search(state: &ClusterState, node: &NodeId) -> bool {
@@ -112,6 +158,10 @@ pub(crate) async fn search(
     }
     if !gone.is_empty() {
         cluster.change(Command::NoteCopies { renamed: BTreeSet::new(), gone }).await?;
+    }
+    let unknown_data = unknown_data(&after, node, &listed);
+    if !unknown_data.is_empty() {
+        cluster.change(Command::NoteFindings { found: Findings { unknown_data, ..Findings::default() } }).await?;
     }
     Ok(())
 }

@@ -19,7 +19,7 @@ use roster_controller_core::{
     },
 };
 use roster_controller_planner::{Revert, VolumeGroup};
-use roster_model::{collect::CollectBTree, id::Version, units::HumanDuration};
+use roster_model::{id::Version, units::HumanDuration};
 use roster_proto::wire;
 use roster_util::error::chain;
 use tokio::time::{Instant, timeout};
@@ -346,10 +346,7 @@ fn checked<'a>(state: &'a ClusterState, moved: &VolumeMove) -> Result<VolumeGrou
     let changed = || Failure::Permanent("its services now use other volumes; move it again".to_owned());
     let first = moved.volumes.keys().next().ok_or_else(changed)?;
     if moved.is_revert {
-        if moved.from != moved.to {
-            Revert::check_target(state, first, &moved.volumes.keys().cloned().collect_set(), Some(&moved.to))?;
-        }
-        return Ok(VolumeGroup::in_place(state, first)?);
+        return Ok(Revert::check(state, moved, first)?);
     }
     let group = VolumeGroup::of(state, first)?;
     if !group.volumes.iter().eq(moved.volumes.keys()) {

@@ -195,6 +195,14 @@ Run it as root on the host of a controller that is empty or waiting for this com
 becomes the only controller; the others must join again. Agents and users keep their certificates. Agents find the \
 controller at a previous controller address, or learn its address from `rctl cluster join --agent`.
 
+Without a backup, start a new cluster. As root on a remaining host:
+  systemctl stop roster-agent
+  roster-agent clean --purge      keeps volumes and snapshots, but deletes images and logs
+  systemctl start roster-controller roster-agent
+  rctl cluster init
+Purge and join the other hosts too, and then run `rctl apply` for each stack. It uses the volumes that the nodes have, and \
+names their snapshots of the others.
+
 Examples:
   rctl cluster restore roster.backup
   rctl cluster restore roster.backup --force      overwrite this controller's current state")]

@@ -108,7 +108,11 @@ Examples:
     #[command(after_help = "\
 Asks first, and restarts the volume's replicas. Volumes that were copied together are reverted together. The present data \
 is kept as another copy until you remove it. If the volume's host is lost, confirm with `rctl node fence` that it is \
-off: the replicas then start on another node.
+off: the replicas then start on another node, without the bind mounts and volumes that have no copy from that time. The \
+command names those, and they stay on the lost host.
+
+If the volume does not exist, as in a new cluster that has found its snapshots, the revert creates it. Apply its stack \
+afterwards.
 
 With --node, the volume uses the data that this node has under the volume's own name. `rctl ps` gives that command when \
 it applies.

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod certificates;
+mod data_risks;
 mod first_starts;
 pub(super) mod review;
 mod rollback;
@@ -39,6 +40,7 @@ pub(super) async fn plan(args: Plan, options: &ConnectOptions) -> Result<Outcome
     let (wanted, loaded) = (sources.wanted(), &sources.loaded);
     let plan = request_plan(&mut client, &wanted, args.spec.prune).await?;
     warn(warnings::check(&transport, &loaded.stack, &plan, |_| true, Some(&loaded.directory)).await);
+    data_risks::warn_of_moved_tags(&plan, &sources.registry_tags);
     match args.output.output.document(&PlanView::from(&plan)) {
         Some(document) => write_out(&document)?,
         None => write_out(&plan_text(&plan, args.spec.reveal))?,
@@ -62,6 +64,7 @@ pub(super) async fn apply(args: cli::Apply, options: &ConnectOptions) -> Result<
     let apply =
         Apply { prune: args.spec.prune, force: args.force, skip_snapshots: args.no_snapshot, ..Apply::new(&wanted) };
     let mut review = Review::new(&transport, (!args.quiet).then_some(args.spec.reveal)).guard(guard).check(loaded);
+    review.registry_tags.clone_from(&sources.registry_tags);
     let (version, plan) = review.run(apply).await?;
     let waiting =
         Waiting { detach: args.waiting.detach && !args.wait, stops_at_stall: args.rollback_on_failure, ..args.waiting };

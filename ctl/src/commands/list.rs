@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_client::{Client, ConnectOptions, all, diagnosis, lookup, owners};
+use roster_client::{Client, all, diagnosis, lookup, owners};
 use roster_model::{
     cause::Cause,
     collect::CollectBTree,
@@ -14,14 +14,14 @@ use roster_model::{
 use roster_proto::wire;
 use roster_views::{service::ServiceInfo, task::TaskView};
 
-use super::{fault, node_list::problems_behind, note_if_empty, now, print_listing, volume::copies};
+use super::{fault, node_list::problems_behind, note_if_empty, now, print_listing};
 use crate::{
     cli::{Listing, Ps, Services},
     error::{Error, Outcome},
     render::{self, list, notice, rollout, screen, table::clean},
 };
 
-pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
+pub(super) async fn tasks(mut args: Ps, client: &mut Client) -> Result<Outcome, Error> {
     let filters: Result<Vec<_>, _> = args.listing.filter.iter().map(|filter| filter.for_tasks()).collect();
     args.listing.filter = filters.map_err(Error::Usage)?.concat();
     let readings = args.target.as_deref().map_or_else(|| vec![wire::Filter::default()], lookup::readings);
@@ -45,7 +45,6 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOp
     note_if_empty(&args.listing, &tasks, "no tasks; `rctl services` shows how many are wanted");
     let node_problems =
         if args.listing.is_for_people() { problems_behind(client, &tasks).await } else { String::new() };
-    let waiting = copies::waiting(&tasks);
     let users = users(&args.listing, client).await?;
     print_listing(
         &args.listing,
@@ -62,7 +61,6 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOp
     if args.listing.is_for_people() {
         anstream::eprint!("{node_problems}");
         preparations.iter().for_each(|line| anstream::eprintln!("{}", screen::wrapped(line)));
-        copies::print(&waiting, options).await;
         for warning in &answer.warnings {
             anstream::eprintln!("{}", render::problem(&format!("warning: {warning}")));
         }

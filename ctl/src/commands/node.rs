@@ -51,7 +51,9 @@ pub(super) async fn run(args: cli::Node, options: &ConnectOptions) -> Result<Out
             check_names(client, &args.nodes).await?;
             for node in args.nodes {
                 client.fence_node(wire::FenceNodeRequest { node: node.clone() }).await?;
-                write_out(&format!("{node} is fenced: its containers can start elsewhere\n"))?;
+                write_out(&format!(
+                    "{node} is fenced: its containers can start elsewhere; `rctl ps` shows those that wait for data\n"
+                ))?;
             }
             Ok(Outcome::Done)
         }

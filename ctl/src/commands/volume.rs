@@ -1,6 +1,5 @@
 //! `volume ls|inspect|create|rm|prune|move|snapshot|revert|adopt|export|import`.
 
-pub(super) mod copies;
 pub(super) mod moves;
 pub(super) mod revert;
 

@@ -18,7 +18,7 @@ use roster_model::{
 use roster_proto::wire;
 use roster_views::why::{Known, WhyView};
 
-use super::{node_list::problems_behind, now, volume::copies, write_out};
+use super::{node_list::problems_behind, now, write_out};
 use crate::{
     cli::{Kind, Why},
     error::{Error, Outcome},
@@ -91,7 +91,6 @@ where
     }
     let node_problems = problems_behind(client, &known.tasks).await;
     anstream::eprint!("{node_problems}");
-    copies::print(&copies::waiting(&known.tasks), options).await;
     Ok(Outcome::Done)
 }
 

@@ -261,6 +261,8 @@ fn replicas_with_a_gap_between_their_numbers_get_separate_lines() {
     let slot = |number| SlotPlan { slot: Slot::Replica(number), action: SlotAction::Keep, node: None, cause: None };
     let service = ServicePlan {
         docker_api: None,
+        has_data: false,
+        found_snapshots: Vec::new(),
         service: web(),
         action: ServiceAction::Update,
         fields: Vec::new(),
@@ -304,6 +306,8 @@ fn a_volume_of_one_replica_does_not_pin_the_others() {
         directories: Vec::new(),
         warnings: Vec::new(),
         docker_api: None,
+        has_data: false,
+        found_snapshots: Vec::new(),
     }];
     let stack = StackPlan {
         snapshots: vec![],
@@ -342,6 +346,8 @@ fn a_plan_tells_fields_and_slots() {
         services: vec![
             ServicePlan {
                 docker_api: None,
+                has_data: false,
+                found_snapshots: Vec::new(),
                 service: id("web"),
                 action: ServiceAction::Update,
                 fields: vec![
@@ -366,6 +372,8 @@ fn a_plan_tells_fields_and_slots() {
             },
             ServicePlan {
                 docker_api: None,
+                has_data: false,
+                found_snapshots: Vec::new(),
                 service: id("db"),
                 action: ServiceAction::Create,
                 fields: vec![],
@@ -383,6 +391,8 @@ fn a_plan_tells_fields_and_slots() {
             },
             ServicePlan {
                 docker_api: None,
+                has_data: false,
+                found_snapshots: Vec::new(),
                 service: id("old"),
                 action: ServiceAction::Remove,
                 fields: vec![],
@@ -395,6 +405,8 @@ fn a_plan_tells_fields_and_slots() {
             },
             ServicePlan {
                 docker_api: None,
+                has_data: false,
+                found_snapshots: Vec::new(),
                 service: id("extra"),
                 action: ServiceAction::NotInFile,
                 fields: vec![],

@@ -30,7 +30,7 @@ pub struct ServiceInfo {
     pub waits: Option<String>,
     /// What the replicas that must leave their nodes wait for.
     pub moves_wait_for: Option<String>,
-    /// Missed snapshots of its volumes, and data that a lost node has brought back.
+    /// How to continue if a replica waits for its data, missed snapshots, and data that its volumes may lack.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub data_warnings: Vec<String>,
     /// The certificates of its routes that are missing, cannot be renewed, or expire soon.

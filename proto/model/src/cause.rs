@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     id::{NetworkName, NodeId, VolumeName},
-    spec::{ANONYMOUS_VOLUME_WAIT, Protocol},
+    spec::Protocol,
     subnet::Subnet,
     time::Timestamp,
     units::{Bytes, Cpus},
@@ -357,11 +357,7 @@ impl fmt::Display for Cause {
             Cause::NodeDown { node, since, volume, directory } => {
                 f.write_str(&node_down(node, &format!("since {since}"), volume.as_ref(), directory.as_deref()))
             }
-            Cause::VolumeMissing { volume, found } => write!(
-                f,
-                "waits for the data of volume {volume}: {found}; use a copy that `rctl why` names, or restore it; as \
-                 a last resort, `rctl volume rm --force {volume}` starts it empty"
-            ),
+            Cause::VolumeMissing { volume, found } => write!(f, "waits for the data of volume {volume}: {found}"),
             Cause::VolumeBusy { volume, activity } => write!(f, "waits for volume {volume}, which is {activity}"),
             Cause::Braked { node, until, cold_start: true, .. } => {
                 write!(f, "waits for node {node} to return after a cold start")?;
@@ -446,25 +442,16 @@ impl fmt::Display for Cause {
     }
 }
 
-/// Formats [`Cause::NodeDown`]. `when` is `since TIME` or `for DURATION`.
+/// Formats [`Cause::NodeDown`]. `when` is `since TIME` or `for DURATION`. The remedy depends on the cluster's copies, and
+/// so is among the service's `data_warnings`.
 pub fn node_down(node: &NodeId, when: &str, volume: Option<&VolumeName>, directory: Option<&Path>) -> String {
-    match (volume, directory) {
-        (Some(volume), _) if volume.is_of_replica() => format!(
-            "node {node}, which has the data of its anonymous volume, has been Down {when}. Unless that has `x-pin: \
-             true`, the replica starts elsewhere without it after {} minutes, or after `rctl node fence {node}`",
-            ANONYMOUS_VOLUME_WAIT.as_secs() / 60
-        ),
-        (Some(volume), _) => format!(
-            "node {node}, which has its volume {volume}, has been Down {when}; the replica returns with its host. If \
-             that is lost and `rctl why` names no copy, `rctl volume rm --force {volume}` abandons the data"
-        ),
-        (None, Some(source)) => format!(
-            "node {node}, which has its directory {}, has been Down {when}; the replica returns with its host. If \
-             that is lost, `x-pin: false` on the mount starts it elsewhere, without that data",
-            source.display()
-        ),
-        (None, None) => format!("node {node} has been Down {when} and no other node can take it"),
-    }
+    let data = match (volume, directory) {
+        (Some(volume), _) if volume.is_of_replica() => "the data of its anonymous volume".to_owned(),
+        (Some(volume), _) => format!("its volume {volume}"),
+        (None, Some(source)) => format!("its directory {}", source.display()),
+        (None, None) => return format!("node {node} has been Down {when} and no other node can take it"),
+    };
+    format!("node {node}, which has {data}, has been Down {when}; the replica returns with its host")
 }
 
 fn some_names(nodes: &[NodeId]) -> String {

@@ -329,6 +329,12 @@ pub struct ServicePlan {
     /// What its containers may do with the Docker API, if they mount its socket.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub docker_api: Option<Access>,
+    /// It has written data, or may have, which a new image would get.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_data: bool,
+    /// Snapshots from an earlier cluster, of volumes that it would start with empty. `warnings` describes them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub found_snapshots: Vec<VolumeName>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -50,7 +50,7 @@ pub struct Assessment {
     pub blocked_update: Option<Blocked>,
     /// The tasks that must leave their nodes.
     pub blocked_moves: Option<Blocked>,
-    /// Missed snapshots of its volumes, and data that a lost node has brought back.
+    /// How to continue if a replica waits for its data, missed snapshots, and data that its volumes may lack.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub data_warnings: Vec<String>,
     /// A replica of an update is within its start allowance, at whose end it is up or has failed.

@@ -236,6 +236,8 @@ impl From<ServicePlan> for wire::ServicePlan {
             directories: plan.directories.into_iter().map(Into::into).collect(),
             warnings: plan.warnings,
             docker_api: plan.docker_api.map(|access| access.to_string()),
+            has_data: plan.has_data,
+            found_snapshots: plan.found_snapshots.into_iter().map(Into::into).collect(),
         }
     }
 }
@@ -258,6 +260,12 @@ impl TryFrom<wire::ServicePlan> for ServicePlan {
             directories: list("directories", plan.directories)?,
             warnings: plan.warnings,
             docker_api: plan.docker_api.as_deref().and_then(Access::parse),
+            has_data: plan.has_data,
+            found_snapshots: plan
+                .found_snapshots
+                .iter()
+                .map(|snapshot| name("found_snapshots", snapshot))
+                .collect::<Result<_, _>>()?,
         })
     }
 }

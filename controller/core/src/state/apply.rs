@@ -18,6 +18,7 @@ mod files;
 mod findings;
 mod history;
 mod incidents;
+mod lost_data;
 mod maintenance;
 mod networks;
 mod node;
@@ -382,7 +383,9 @@ impl<'a> Edit<'a> {
                 Ok(())
             }
             Command::BeginMove { volumes, to, options } => self.begin_move(volumes, to, *options),
-            Command::BeginRevert { copies, options, to } => self.begin_revert(copies, to.as_ref(), *options),
+            Command::BeginRevert { copies, options, to, lost, creates_volumes } => {
+                self.begin_revert(copies, to.as_ref(), *options, lost, *creates_volumes)
+            }
             Command::AdvanceSnapshot { step } => self.advance_snapshot(step),
             Command::RecordCopies { copies } => {
                 self.record_copies(copies);

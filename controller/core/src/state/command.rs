@@ -27,8 +27,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::refusal::Refusal;
 use super::{
-    AuthorityRecord, CertificateStep, Directory, Grant, Holder, MoveOptions, MoveStep, OneOff, Record, Secret,
-    SnapshotStep, TokenRole, UserRole, VolumeCopy,
+    AuthorityRecord, CertificateStep, Directory, Grant, Holder, LostData, MoveOptions, MoveStep, OneOff, Record,
+    Secret, SnapshotStep, TokenRole, UserRole, VolumeCopy,
     preparation::{Preparation, PreparationFailure},
     settings::Settings,
 };
@@ -270,6 +270,11 @@ pub enum Command {
         /// The volumes' node afterwards. `None` beside older controllers: that of the copies, which must be another one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         to: Option<NodeId>,
+        #[serde(default, skip_serializing_if = "LostData::is_empty")]
+        lost: LostData,
+        /// The volumes have no data, or do not exist.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        creates_volumes: bool,
     },
     AdvanceMove {
         id: Version,
@@ -486,6 +491,9 @@ pub struct Findings {
     /// Whether the project directory with this epoch has only the sent files.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub as_sent: Vec<(VolumeName, Version, bool)>,
+    /// Whether the node belongs in the volume's `unknown_on`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unknown_data: Vec<(NodeId, VolumeName, bool)>,
     /// Entries of [`super::Abandoned`] whose directories have been renamed.
     pub renamed: BTreeSet<(NodeId, VolumeName, Version)>,
     /// Generations in the nodes' ledgers that come from changes which this state lacks.

@@ -17,8 +17,8 @@ use super::{
 use crate::protocol::{
     ACCESS_END, ANONYMOUS_VOLUMES, COLD_START, CONVERGENCE, CREATORS, DATA, FALLBACK, FEATURES, IMAGE_ARCHITECTURES,
     JOURNALD, LARGEST_MEMORY_USER, LATE_RENEWAL, LINKS, LOCAL_PINS, METRICS, MISSED_TAGS, MOVES, PAST_RUNS, PLAIN,
-    PROBES, PROJECT_FILES, REPLACED_CERTIFICATES, RESOURCE_CONDITIONS, SAFE_UPDATES, SNAPSHOTS, STABLE_ADDRESSES,
-    STACK_PROJECTS, SUBNET_POOL, UNLIMITED_PIDS, WRITTEN_VOLUMES, needed_for,
+    PROBES, PROJECT_FILES, RECOVERY, REPLACED_CERTIFICATES, RESOURCE_CONDITIONS, SAFE_UPDATES, SNAPSHOTS,
+    STABLE_ADDRESSES, STACK_PROJECTS, SUBNET_POOL, UNLIMITED_PIDS, WRITTEN_VOLUMES, needed_for,
 };
 
 impl ClusterState {
@@ -101,6 +101,7 @@ impl ClusterState {
             (self.needs_convergence(), CONVERGENCE),
             (self.services.values().any(|service| service.spec.unlimited_pids), UNLIMITED_PIDS),
             (self.needs_metrics(), METRICS),
+            (self.needs_recovery(), RECOVERY),
             (self.has_creators(), CREATORS),
             (self.needs_proxy(), needed_for(Feature::Proxy)),
             (needs_snapshots, SNAPSHOTS),
@@ -159,6 +160,12 @@ impl ClusterState {
         let templates = self.services.values().flat_map(|service| service.volume_templates.values());
         self.services.values().any(|service| service.snapshots.is_some())
             || self.volumes.values().map(|volume| &volume.spec).chain(templates).any(|spec| spec.no_snapshots)
+    }
+
+    fn needs_recovery(&self) -> bool {
+        self.volumes.values().any(|volume| volume.is_restored || !volume.unknown_on.is_empty())
+            || self.volume_moves.values().any(|moved| moved.creates_volumes || !moved.lost.is_empty())
+            || self.services.values().any(|service| !service.relocations.is_empty())
     }
 
     fn needs_metrics(&self) -> bool {

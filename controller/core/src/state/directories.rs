@@ -8,7 +8,7 @@ use std::{
 
 use roster_model::{
     collect::CollectBTree,
-    id::{NodeId, Slot},
+    id::{NodeId, Slot, TaskId},
     task::Task,
 };
 use serde::{Deserialize, Serialize};
@@ -24,6 +24,15 @@ pub struct Directory {
     pub presence: Presence,
     /// The nodes that appear to have the same data.
     pub nodes: BTreeSet<NodeId>,
+}
+
+/// A service has continued without the files that a lost node has in a source.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Relocation {
+    /// The nodes on which it may run, whatever they have at the path.
+    pub nodes: BTreeSet<NodeId>,
+    /// The tasks that no longer show where its data is.
+    pub supersedes: BTreeSet<TaskId>,
 }
 
 /// What one node has at a path, ordered by how likely it is to be the service's data.
@@ -100,7 +109,9 @@ impl ClusterState {
         counts: fn(&Task) -> bool,
     ) -> Option<&'a NodeId> {
         let mounts = |task: &Task| self.task_spec(task).is_some_and(|spec| spec.sources().any(|it| it == source));
-        let used = |task: &&Arc<Task>| task.node.is_some() && counts(task) && mounts(task);
+        let is_superseded =
+            |task: &Task| service.relocations.get(source).is_some_and(|moved| moved.supersedes.contains(&task.id));
+        let used = |task: &&Arc<Task>| task.node.is_some() && counts(task) && mounts(task) && !is_superseded(task);
         let of_slot = |slot: &Slot| self.tasks_in(&service.id, slot).rfind(used)?.node.as_ref();
         let by_tasks = match slot {
             Some(slot) => of_slot(slot),

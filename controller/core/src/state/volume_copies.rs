@@ -136,6 +136,18 @@ impl ClusterState {
         self.volume_copies.values().filter(move |copy| copy.of == *volume)
     }
 
+    /// The newest of the volume's snapshots that the cluster has found on its nodes.
+    pub fn found_snapshot(&self, volume: &VolumeName) -> Option<&VolumeCopy> {
+        let found = self.copies_of(volume).filter(|copy| copy.reason == CopyReason::Found && copy.is_restorable());
+        found.max_by_key(|copy| copy.epoch).map(Arc::as_ref)
+    }
+
+    /// The snapshot from an earlier cluster, if the volume has started empty instead of continuing from it.
+    pub fn unused_snapshot(&self, name: &VolumeName) -> Option<&VolumeCopy> {
+        let volume = self.volumes.get(name).filter(|volume| volume.has_data() && !volume.is_restored)?;
+        self.found_snapshot(name).filter(|copy| copy.since < volume.created)
+    }
+
     /// The first epoch after every on-disk mark for this name. An adopted mark may be from another cluster, whose log
     /// was longer.
     pub fn unused_epoch(&self, name: &VolumeName) -> Version {

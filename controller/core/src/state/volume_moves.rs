@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
     sync::Arc,
     time::Duration,
 };
@@ -42,6 +43,25 @@ pub struct VolumeMove {
     /// Why the present data becomes a copy.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub reason: CopyReason,
+    #[serde(default, skip_serializing_if = "LostData::is_empty")]
+    pub lost: LostData,
+    /// It is a revert of volumes that have no data, or do not exist. `from` is then the same as `to`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub creates_volumes: bool,
+}
+
+/// What a revert leaves on a lost node without a copy to replace it. The replicas continue without it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostData {
+    pub volumes: BTreeSet<VolumeName>,
+    /// The sources of bind mounts, each with a service that mounts it.
+    pub directories: BTreeSet<(ServiceId, PathBuf)>,
+}
+
+impl LostData {
+    pub fn is_empty(&self) -> bool {
+        self.volumes.is_empty() && self.directories.is_empty()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,6 +162,21 @@ impl ClusterState {
         Err(Refusal::CannotMove { volume: name.clone(), why: why.to_owned() })
     }
 
+    /// Refuses a revert that would now replace or give up data that was not available when the user confirmed it.
+    pub fn check_revert(&self, moved: &VolumeMove) -> Result<(), Refusal> {
+        for name in moved.volumes.keys() {
+            let why = if moved.creates_volumes && !self.is_unplaced(name) {
+                "it has got data meanwhile; repeat the revert to replace that".to_owned()
+            } else if !moved.lost.is_empty() && self.node_is_ready(&moved.from) {
+                format!("its node {} has returned", moved.from)
+            } else {
+                continue;
+            };
+            return Err(Refusal::CannotMove { volume: name.clone(), why });
+        }
+        Ok(())
+    }
+
     /// The volume's move in progress.
     pub fn move_of(&self, volume: &VolumeName) -> Option<&Arc<VolumeMove>> {
         self.volume_moves.values().find(|it| it.is_active() && it.volumes.contains_key(volume))
@@ -157,11 +192,12 @@ impl ClusterState {
         let anonymous = self.anonymous_volumes(service, slot).into_iter().map(|volume| volume.name);
         spec.volumes().chain(anonymous).find_map(|name| {
             let volume = name.for_slot(slot);
-            let activity = match self.move_of(&volume).filter(|moved| moved.phase != MovePhase::Copying) {
-                Some(moved) => format!("being moved to {}", moved.to),
+            let activity = match self.move_of(&volume) {
+                Some(moved) if moved.creates_volumes => format!("being restored on {}", moved.to),
+                Some(moved) if moved.phase != MovePhase::Copying => format!("being moved to {}", moved.to),
                 // Scaling up may ask for a replica's volume at any time.
-                None if name.is_template() && self.volumes.get(&volume)?.removing => "being removed".to_owned(),
-                None => return None,
+                _ if name.is_template() && self.volumes.get(&volume)?.removing => "being removed".to_owned(),
+                _ => return None,
             };
             Some(Cause::VolumeBusy { volume, activity })
         })

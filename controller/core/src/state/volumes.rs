@@ -43,6 +43,12 @@ pub struct Volume {
     /// It is a project directory, and its node has reported that it has only the sent files. Any node can recreate it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_as_sent: bool,
+    /// It did not start empty, or has since been reverted: its data was found on a node, or comes from a copy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_restored: bool,
+    /// While its data is unavailable: the other nodes that have a directory of its name.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unknown_on: BTreeSet<NodeId>,
     /// The name of the user who created it or applied its stack, if that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub creator: Option<String>,
@@ -92,6 +98,20 @@ impl ClusterState {
         let abandoned = self.abandoned.get(&(node.clone(), name.clone())).copied();
         let moved = self.copies_of(name).filter(|copy| copy.node == *node && !copy.is_renamed);
         moved.map(|copy| Version(copy.epoch.0.saturating_add(1))).chain(abandoned).max()
+    }
+
+    /// Whether the cluster knows of no data under this name, so that a revert can create the volume on any node.
+    pub fn is_unplaced(&self, name: &VolumeName) -> bool {
+        if !name.is_of_replica() {
+            return self.volumes.get(name).is_none_or(|volume| {
+                !volume.removing && volume.spec.file_system.is_none() && volume.all_nodes().is_empty()
+            });
+        }
+        let has_had_node = |service: &Service, slot: &Slot| {
+            self.last_node(service, slot).is_some() || self.tasks_in(&service.id, slot).any(|task| task.node.is_some())
+        };
+        let mut services = name.possible_owners().filter_map(|id| self.services.get(&id));
+        !services.any(|service| name.possible_slots().any(|slot| has_had_node(service, &slot)))
     }
 
     /// The volumes that a task of the slot mounts.

@@ -97,7 +97,7 @@ impl Draft {
             return Ok(());
         }
         let (hosts, requirements) = (self.room.hosts(), [(requirements.without_ports(), 1)]);
-        match hosts.best_for_all(state, &requirements, task.node.as_ref()) {
+        match hosts.best_for_all(state, &requirements, task.node.as_ref(), None) {
             Some(node) if state.node_is_ready(&node) => self.prepare_node(successor, task, version, node),
             _ => Err(Wait::Room(Cause::NoNode { rejections: hosts.explain(&requirements[0].0) })),
         }

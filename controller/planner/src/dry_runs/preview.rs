@@ -28,7 +28,7 @@ use roster_model::{
 };
 
 use self::unmounted::ServiceChange;
-use super::spec_diff;
+use super::{inspection::Inspection, spec_diff};
 use crate::{
     MAX_CHANGES,
     cache::PlanCache,
@@ -45,7 +45,7 @@ const MAX_ROUNDS: usize = 8 + 4 * (MAX_TOTAL_REPLICAS as usize / MAX_CHANGES);
 
 /// What `PutStack` with these arguments would do now. Returns the same refusal as the real command.
 pub fn preview(state: &ClusterState, stack: &StackSpec, prune: bool, now: Timestamp) -> Result<StackPlan, Refusal> {
-    dry_run(state, stack, prune, Findings::default(), None, now).map(|(plan, _)| plan)
+    dry_run(state, stack, prune, Findings::default(), &Inspection::default(), None, now).map(|(plan, _)| plan)
 }
 
 /// Runs the dry run for the `caller`, given as `ROLE/NAME`, and also returns the resulting cluster state.
@@ -54,6 +54,7 @@ pub fn dry_run(
     stack: &StackSpec,
     prune: bool,
     found: Findings,
+    inspection: &Inspection,
     caller: Option<&str>,
     now: Timestamp,
 ) -> Result<(StackPlan, ClusterState), Refusal> {
@@ -69,7 +70,8 @@ pub fn dry_run(
     };
     let ids: BTreeSet<&ServiceId> =
         state.services.values().chain(asked.services.values()).filter(listed).map(|service| &service.id).collect_set();
-    let comparison = Comparison { before: state, asked: &asked, after: &after, stack: Some(stack), caller, now };
+    let comparison =
+        Comparison { before: state, asked: &asked, after: &after, stack: Some(stack), inspection, caller, now };
     let plan = StackPlan {
         networks: spec_diff::networks(state, &asked, &stack.name),
         files: spec_diff::files(state, &asked, &stack.name),
@@ -95,7 +97,9 @@ pub fn effects(
     }
     let asked = after.clone();
     settle(&mut after, None, now);
-    let comparison = Comparison { before: state, asked: &asked, after: &after, stack: None, caller: None, now };
+    let inspection = &Inspection::default();
+    let comparison =
+        Comparison { before: state, asked: &asked, after: &after, stack: None, inspection, caller: None, now };
     Ok(services.iter().map(|id| comparison.of_service(id)).collect())
 }
 
@@ -107,6 +111,7 @@ struct Comparison<'a> {
     after: &'a ClusterState,
     /// The file, if one is being applied.
     stack: Option<&'a StackSpec>,
+    inspection: &'a Inspection,
     /// Who applies it, as `ROLE/NAME`.
     caller: Option<&'a str>,
     now: Timestamp,
@@ -168,10 +173,13 @@ impl Comparison<'_> {
         );
         warnings.extend(asked.into_iter().flat_map(|service| data::left_behind(self.asked, service, &slots)));
         if let Some(old) = before {
-            warnings.extend(ServiceChange::new(self.before, self.asked, old).warnings(&slots));
+            warnings.extend(ServiceChange::new(self.before, self.asked, self.inspection, old).warnings(&slots));
         } else if let Some(new) = asked {
             warnings.extend(data::left_by_removed_stacks(self.before, new, &volumes, self.caller));
         }
+        let found =
+            asked.map(|service| data::found_snapshots(self.asked, service, self.inspection)).unwrap_or_default();
+        warnings.extend(found.iter().map(|snapshot| data::starts_empty(snapshot, self.now)));
         if let Some((old, new)) = before.zip(asked)
             && placement::allows_no_node(self.asked, new)
             && !placement::allows_no_node(self.before, old)
@@ -213,6 +221,8 @@ impl Comparison<'_> {
             directories,
             warnings,
             docker_api: asked.and_then(|asked| asked.spec.docker_api()).map(|grant| grant.access),
+            has_data: before.is_some_and(|old| data::has_data(self.before, old)),
+            found_snapshots: found.into_iter().map(|snapshot| snapshot.name.clone()).collect(),
             hold: asked.and_then(|asked| asked.hold()),
             scaling: asked.and_then(|service| scaling(service)),
         }

@@ -33,7 +33,11 @@ pub(crate) fn nodes<'a>(
     }
     let candidates = owners(state, service, source).flat_map(|(owner, root)| of_owner(state, owner, root));
     let allowed = candidates.map(|nodes| placement::allowed(state, service, nodes)).find(|nodes| !nodes.is_empty());
-    allowed.unwrap_or_else(|| with_project_files(state, service, source))
+    let mut nodes = allowed.unwrap_or_else(|| with_project_files(state, service, source));
+    if let Some(relocation) = service.relocations.get(source).filter(|_| !nodes.is_empty()) {
+        nodes.extend(&relocation.nodes);
+    }
+    nodes
 }
 
 /// The nodes that have the files of a project source, even if constraints exclude them all: the replica then waits.

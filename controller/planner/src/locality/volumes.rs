@@ -68,11 +68,19 @@ pub(crate) fn pins<'a>(state: &'a ClusterState, service: &'a Service, spec: &'a 
 }
 
 /// The node that an anonymous volume keeps its replica on. Without `x-pin`, that ends when the node has been Down for
-/// long, or the user has said that it is off or not allowed.
+/// long, or the user has said that it is off or not allowed. With a snapshot, the replica waits for a revert instead.
 fn pinning_node<'a>(state: &'a ClusterState, service: &Service, volume: &ReplicaVolume<'a>) -> Option<&'a NodeId> {
-    let node = state.nodes.get(volume.node.filter(|node| volume.has_data_on(node))?)?;
+    let id = volume.node.filter(|node| volume.has_data_on(node))?;
+    if !state.node_is_ready(id) && has_snapshot_elsewhere(state, volume.name, id) {
+        return Some(id);
+    }
+    let node = state.nodes.get(id)?;
     let is_given_up = node.is_overdue || node.off || !placement::allows(state, service, node);
-    (!is_given_up || volume.pin() == Some(true)).then_some(&node.id)
+    (!is_given_up || volume.pin() == Some(true)).then_some(id)
+}
+
+fn has_snapshot_elsewhere(state: &ClusterState, volume: &VolumeName, node: &NodeId) -> bool {
+    state.copies_of(volume).any(|copy| copy.reason.is_snapshot() && copy.is_restorable() && copy.node != *node)
 }
 
 /// Whether the service's replicas may be pinned to different nodes.

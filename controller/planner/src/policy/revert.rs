@@ -6,9 +6,9 @@ use std::{
 };
 
 use roster_controller_core::{
-    protocol::SNAPSHOTS,
+    protocol::{RECOVERY, SNAPSHOTS},
     state::{
-        ClusterState, CopyReason, MoveOptions, VolumeCopy,
+        ClusterState, CopyReason, LostData, MoveOptions, VolumeCopy, VolumeMove,
         command::{Command, Refusal},
     },
 };
@@ -27,6 +27,10 @@ pub struct Revert<'a> {
     /// The copy for each volume that is reverted.
     pub copies: BTreeMap<&'a VolumeName, &'a VolumeName>,
     pub to: NodeId,
+    /// What stays on the group's node, if that is lost.
+    pub lost: LostData,
+    /// The volumes have no data, or do not exist. The group's node is then that of the copies.
+    pub creates_volumes: bool,
 }
 
 impl<'a> Revert<'a> {
@@ -44,16 +48,15 @@ impl<'a> Revert<'a> {
 
     pub fn new(state: &'a ClusterState, copy: &'a VolumeCopy) -> Result<Self, Refusal> {
         let refusal = |why: String| Refusal::CannotMove { volume: copy.of.clone(), why };
-        let group = VolumeGroup::in_place(state, &copy.of)?;
-        let is_here = |volume| state.owner_of(volume).is_ok_and(|(node, _)| node == group.node);
-        let siblings = state.volume_copies.values().filter(|other| other.is_sibling(copy) && other.is_restorable());
-        let siblings = siblings
-            .filter(|other| group.volumes.contains(&other.of) || copy.group.contains(&other.of) && is_here(&other.of));
-        let mut copies = siblings.map(|other| (&other.of, &other.name)).collect_map();
-        copies.insert(&copy.of, &copy.name);
-        let mut revert = Self { state, to: group.node.clone(), group, copies };
+        let can_recover = state.controllers_support(RECOVERY);
+        let mut revert = match can_recover && state.is_unplaced(&copy.of) {
+            true => Self::creating(state, copy),
+            false => Self::replacing(state, copy)?,
+        };
+        let is_node_lost = can_recover && !state.node_is_ready(revert.group.node);
         let is_needed = |name: &&VolumeName| copy.reason == CopyReason::Move || copy.group.contains(*name);
-        if let Some(name) = revert.other_volumes().find(is_needed) {
+        if let Some(name) = revert.other_volumes().find(is_needed).filter(|_| !is_node_lost && !revert.creates_volumes)
+        {
             return Err(refusal(format!("it is used together with {name}, which has no copy from that time")));
         }
         if !state.node_is_ready(&copy.node) {
@@ -62,7 +65,13 @@ impl<'a> Revert<'a> {
                 copy.name, copy.node
             )));
         }
-        revert.to = revert.target(copy)?;
+        if revert.creates_volumes {
+            revert.to = preferably(&revert.group, &copy.node)?;
+        } else if is_node_lost {
+            revert.leave_lost_node(copy)?;
+        } else {
+            revert.to = revert.target(copy)?;
+        }
         if revert.to == *revert.group.node
             && !(state.controllers_support(SNAPSHOTS) && state.node_knows(&revert.to, Feature::Snapshots))
         {
@@ -74,6 +83,46 @@ impl<'a> Revert<'a> {
         Ok(revert)
     }
 
+    fn replacing(state: &'a ClusterState, copy: &'a VolumeCopy) -> Result<Self, Refusal> {
+        let group = VolumeGroup::in_place(state, &copy.of)?;
+        let is_here = |volume: &VolumeName| state.owner_of(volume).is_ok_and(|(node, _)| node == group.node);
+        let copies = siblings(state, copy, |volume| {
+            group.volumes.contains(volume) || copy.group.contains(volume) && is_here(volume)
+        });
+        Ok(Self { state, to: group.node.clone(), group, copies, lost: LostData::default(), creates_volumes: false })
+    }
+
+    fn creating(state: &'a ClusterState, copy: &'a VolumeCopy) -> Self {
+        let copies = siblings(state, copy, |volume| state.is_unplaced(volume));
+        let mut group =
+            VolumeGroup::unplaced(state, &copy.of, copies.keys().copied().cloned().collect_set(), &copy.node);
+        group.uncopied = copy.group.difference(&group.volumes).cloned().collect_set();
+        Self { state, to: copy.node.clone(), group, copies, lost: LostData::default(), creates_volumes: true }
+    }
+
+    /// Chooses the next node, preferably one that has the files of the bind mounts, and lists what that lacks.
+    fn leave_lost_node(&mut self, copy: &VolumeCopy) -> Result<(), Refusal> {
+        let mut group = VolumeGroup::on_lost_node(self.state, &copy.of)?;
+        let directories = group.directories();
+        let to = preferably(&group, &copy.node).or_else(|_| {
+            group.lost_directories = directories.keys().cloned().collect_set();
+            preferably(&group, &copy.node)
+        });
+        self.to = to.map_err(|refusal| match refusal {
+            Refusal::CannotMove { volume, why } => {
+                let advice = "make a node available, or change the placement with `rctl apply --no-snapshot --detach`";
+                Refusal::CannotMove { volume, why: format!("{why}: {advice}") }
+            }
+            other => other,
+        })?;
+        let is_empty =
+            |name: &VolumeName| self.state.anonymous_volume(name).is_some_and(|volume| !volume.has_data_on(group.node));
+        let volumes = self.other_volumes().filter(|name| !is_empty(name)).cloned().collect_set();
+        let directories = directories.into_iter().filter(|(_, nodes)| !nodes.contains(&self.to));
+        self.lost = LostData { volumes, directories: directories.map(|(directory, _)| directory).collect_set() };
+        Ok(())
+    }
+
     /// A snapshot is copied to the volume's node. Any other copy is used where it is, if the replicas can run there.
     fn target(&self, copy: &VolumeCopy) -> Result<NodeId, Refusal> {
         let (state, owner) = (self.state, self.group.node);
@@ -82,32 +131,33 @@ impl<'a> Revert<'a> {
             return Ok(owner.clone());
         }
         let volumes = self.copies.keys().copied().cloned().collect_set();
-        match Self::check_target(state, &copy.of, &volumes, Some(&copy.node)) {
+        let check = |node| check_target(&VolumeGroup::of(state, &copy.of)?, state, &volumes, node);
+        match check(Some(&copy.node)) {
             Err(refusal) if !state.controllers_support(SNAPSHOTS) => Err(refusal),
             Err(_) if can_stay => Ok(owner.clone()),
-            Err(_) => Self::check_target(state, &copy.of, &volumes, None),
+            Err(_) => check(None),
             Ok(node) => Ok(node),
         }
     }
 
-    /// Checks that the users of `volume` can run on another node with only `volumes`, or picks such a node.
-    pub fn check_target(
-        state: &ClusterState,
-        volume: &VolumeName,
-        volumes: &BTreeSet<VolumeName>,
-        node: Option<&NodeId>,
-    ) -> Result<NodeId, Refusal> {
-        let group = VolumeGroup::of(state, volume)?;
-        // An anonymous volume on a lost node does not hold its replica back.
-        let pins_replica = |name: &&VolumeName| !name.is_of_replica() || state.node_is_ready(group.node);
-        if let Some(name) = group.volumes.difference(volumes).find(pins_replica) {
-            let why = format!(
-                "it is used together with {name}, which has no copy from that time; if that data is lost, abandon it with \
-                 `rctl volume rm --force {name}`"
-            );
-            return Err(Refusal::CannotMove { volume: volume.clone(), why });
+    /// The group of a revert in progress, if that can still be completed. `first` is one of its volumes.
+    pub fn check(state: &'a ClusterState, moved: &VolumeMove, first: &VolumeName) -> Result<VolumeGroup<'a>, Refusal> {
+        state.check_revert(moved)?;
+        let mut volumes = moved.volumes.keys().cloned().collect_set();
+        if moved.creates_volumes {
+            let node = state.nodes.get(&moved.to).ok_or_else(|| Refusal::NoSuchNode(moved.to.clone()))?;
+            return Ok(VolumeGroup::unplaced(state, first, volumes, &node.id));
         }
-        group.target(node)
+        if moved.from != moved.to {
+            let mut group = match moved.lost.is_empty() {
+                true => VolumeGroup::of(state, first)?,
+                false => VolumeGroup::on_lost_node(state, first)?,
+            };
+            group.lost_directories.clone_from(&moved.lost.directories);
+            volumes.extend(moved.lost.volumes.iter().cloned());
+            check_target(&group, state, &volumes, Some(&moved.to))?;
+        }
+        VolumeGroup::in_place(state, first)
     }
 
     /// The volumes of the group that are not reverted.
@@ -117,6 +167,47 @@ impl<'a> Revert<'a> {
 
     pub fn command(&self, options: MoveOptions) -> Command {
         let to = self.state.controllers_support(SNAPSHOTS).then(|| self.to.clone());
-        Command::BeginRevert { copies: self.copies.values().copied().cloned().collect_set(), options, to }
+        Command::BeginRevert {
+            copies: self.copies.values().copied().cloned().collect_set(),
+            options,
+            to,
+            lost: self.lost.clone(),
+            creates_volumes: self.creates_volumes,
+        }
     }
+}
+
+/// The copy and those from the same moment, by their volumes, of which `selects` chooses.
+fn siblings<'a>(
+    state: &'a ClusterState,
+    copy: &'a VolumeCopy,
+    selects: impl Fn(&VolumeName) -> bool,
+) -> BTreeMap<&'a VolumeName, &'a VolumeName> {
+    let siblings = state.volume_copies.values().filter(|other| other.is_sibling(copy) && other.is_restorable());
+    let mut copies = siblings.filter(|other| selects(&other.of)).map(|other| (&other.of, &other.name)).collect_map();
+    copies.insert(&copy.of, &copy.name);
+    copies
+}
+
+/// That node if it can run the group's replicas, or else the best one that can.
+fn preferably(group: &VolumeGroup<'_>, node: &NodeId) -> Result<NodeId, Refusal> {
+    group.target(Some(node)).or_else(|_| group.target(None))
+}
+
+/// Checks that the group's replicas can run on another node with only `volumes`, or picks such a node.
+fn check_target(
+    group: &VolumeGroup<'_>,
+    state: &ClusterState,
+    volumes: &BTreeSet<VolumeName>,
+    node: Option<&NodeId>,
+) -> Result<NodeId, Refusal> {
+    // An anonymous volume on a lost node does not hold its replica back.
+    let pins_replica = |name: &&VolumeName| !name.is_of_replica() || state.node_is_ready(group.node);
+    if let Some(name) = group.volumes.difference(volumes).find(pins_replica) {
+        return Err(group.refusal(format!(
+            "it is used together with {name}, which has no copy from that time; if that data is lost, abandon it with \
+             `rctl volume rm --force {name}`"
+        )));
+    }
+    group.target(node)
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
     sync::Arc,
 };
 
@@ -18,7 +19,10 @@ use roster_model::{
 use super::budget::{Budget, Disruption};
 use crate::{
     clock::Clock,
-    locality::members,
+    locality::{
+        members,
+        volumes::{self, Data},
+    },
     replica::{depends_on, desired_slots::DesiredSlots, restart, verdict::judge},
     scheduler::{Hosts, Requirements},
     wait::Wait,
@@ -37,6 +41,10 @@ pub struct VolumeGroup<'a> {
     /// The volumes that [`Self::in_place`] has left out.
     pub uncopied: BTreeSet<VolumeName>,
     members: Vec<Member<'a>>,
+    /// The volumes have no data yet, so `node` is a candidate like any other.
+    is_unplaced: bool,
+    /// The sources of bind mounts that do not restrict the group's next node.
+    pub(super) lost_directories: BTreeSet<(ServiceId, PathBuf)>,
 }
 
 /// A replica, with the volumes that its service's latest spec or one of its live tasks mounts.
@@ -54,9 +62,43 @@ impl<'a> VolumeGroup<'a> {
     pub fn of(state: &'a ClusterState, name: &VolumeName) -> Result<Self, Refusal> {
         let group = Self::find(state, name)?;
         group.volumes.iter().try_for_each(|name| state.owner_of(name).map(drop))?;
-        match group.members.iter().find_map(|member| group.obstacle(member)) {
-            Some(why) => Err(group.refusal(why)),
-            None => Ok(group),
+        group.check_members()
+    }
+
+    /// Like [`Self::of`], but includes the volumes that cannot be copied, because the replicas leave without them.
+    pub(super) fn on_lost_node(state: &'a ClusterState, name: &VolumeName) -> Result<Self, Refusal> {
+        Self::find(state, name)?.check_members()
+    }
+
+    /// The group of volumes that a revert creates, preferably on `node`. One of them is `name`.
+    pub(super) fn unplaced(
+        state: &'a ClusterState,
+        name: &VolumeName,
+        volumes: BTreeSet<VolumeName>,
+        node: &'a NodeId,
+    ) -> Self {
+        let members = state.services.values().flat_map(|service| Member::all(state, service));
+        let members = members.filter(|member| !member.volumes.is_disjoint(&volumes)).collect();
+        Self { volumes, members, is_unplaced: true, ..Self::new(state, name, node) }
+    }
+
+    fn new(state: &'a ClusterState, name: &VolumeName, node: &'a NodeId) -> Self {
+        Self {
+            state,
+            name: name.clone(),
+            node,
+            volumes: [name.clone()].into(),
+            uncopied: BTreeSet::new(),
+            members: Vec::new(),
+            is_unplaced: false,
+            lost_directories: BTreeSet::new(),
+        }
+    }
+
+    fn check_members(self) -> Result<Self, Refusal> {
+        match self.members.iter().find_map(|member| self.obstacle(member)) {
+            Some(why) => Err(self.refusal(why)),
+            None => Ok(self),
         }
     }
 
@@ -70,14 +112,7 @@ impl<'a> VolumeGroup<'a> {
     fn find(state: &'a ClusterState, name: &VolumeName) -> Result<Self, Refusal> {
         let (node, _) = state.owner_of(name)?;
         let mut rest: Vec<Member<'a>> = state.services.values().flat_map(|it| Member::all(state, it)).collect();
-        let mut group = Self {
-            state,
-            name: name.clone(),
-            node,
-            volumes: [name.clone()].into(),
-            uncopied: BTreeSet::new(),
-            members: Vec::new(),
-        };
+        let mut group = Self::new(state, name, node);
         let is_here = |name: &&VolumeName| {
             state.volumes.get(*name).is_some_and(|it| it.nodes.contains_key(node))
                 || state.anonymous_volume(name).is_some_and(|volume| volume.node == Some(node))
@@ -113,7 +148,7 @@ impl<'a> VolumeGroup<'a> {
         }
     }
 
-    fn refusal(&self, why: String) -> Refusal {
+    pub(super) fn refusal(&self, why: String) -> Refusal {
         Refusal::CannotMove { volume: self.name.clone(), why }
     }
 
@@ -128,7 +163,7 @@ impl<'a> VolumeGroup<'a> {
     }
 
     fn choose(&self, wanted: Option<&NodeId>, is_adoption: bool) -> Result<NodeId, Refusal> {
-        if wanted == Some(self.node) {
+        if wanted == Some(self.node) && !self.is_unplaced {
             return Err(self.refusal(format!("it is already on {}", self.node)));
         }
         let state = self.state;
@@ -138,12 +173,14 @@ impl<'a> VolumeGroup<'a> {
             .filter(|member| member.service.is_applied() && !member.service.removing)
             .filter_map(|member| {
                 let needs = Requirements::of(state, member.service, &member.slot, member.service.spec_version)?;
-                Some((needs.without_volumes(&self.volumes), member.needs_capacity(state)))
+                let needs = needs.without_volumes(&self.volumes).without_directories(&self.lost_directories);
+                Some((needs, member.needs_capacity(state)))
             })
             .collect();
         let hosts = Hosts::of(state);
         let (mut able, mut unable) = (BTreeSet::new(), Vec::new());
-        let is_candidate = |node: &NodeId| node != self.node && wanted.is_none_or(|wanted| wanted == node);
+        let is_candidate =
+            |node: &NodeId| (node != self.node || self.is_unplaced) && wanted.is_none_or(|wanted| wanted == node);
         for (node, rank) in hosts.ranks_for_all(state, &group).filter(|(node, _)| is_candidate(node)) {
             if !is_adoption
                 && let Some(volume) = self
@@ -170,6 +207,22 @@ impl<'a> VolumeGroup<'a> {
             (None, None) if unable.is_empty() => Err(self.refusal("there is no other node".to_owned())),
             (None, _) => Err(self.refusal(unable[..unable.len().min(MAX_NAMED_NODES)].join("; "))),
         }
+    }
+
+    /// The sources of bind mounts that pin its replicas to its node, each with all the nodes that have the files.
+    pub(super) fn directories(&self) -> BTreeMap<(ServiceId, PathBuf), BTreeSet<&'a NodeId>> {
+        let mut directories = BTreeMap::new();
+        for member in self.members.iter().filter(|member| member.service.is_applied() && !member.service.removing) {
+            let service = member.service;
+            for pin in volumes::pins(self.state, service, service.task_spec(), &member.slot) {
+                if let Data::Directory(source) = pin.data
+                    && pin.nodes.contains(self.node)
+                {
+                    directories.insert((service.id.clone(), source.to_owned()), pin.nodes);
+                }
+            }
+        }
+        directories
     }
 
     /// Whether one of its services should be running.

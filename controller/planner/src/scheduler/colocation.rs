@@ -1,6 +1,8 @@
 //! Co-location: services that share data must run on one node, so the first of them goes to a node that suits them all.
 //! So do a stack's services with loopback ports if possible, because those are meant for one proxy on the host.
 //! A single replica on the host's network joins them, because it may be that proxy.
+//!
+//! On two nodes, new data with snapshots avoids the node of the only controller, so that no loss takes both.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -61,7 +63,9 @@ fn best_node(
     others: &[&Service],
     preferred: Option<&NodeId>,
 ) -> Option<NodeId> {
-    if others.is_empty() && preferred.is_none() {
+    let is_alone = others.is_empty() && preferred.is_none();
+    let avoided = avoided_controller(state, service, slot, others);
+    if is_alone && avoided.is_none() {
         return None;
     }
     let unplaced = |member: &Service| {
@@ -73,7 +77,27 @@ fn best_node(
         |(member, slot)| Some((Requirements::of(state, member, slot, member.spec_version)?, unplaced(member)));
     let group: Vec<(Requirements<'_>, u64)> =
         [(service, slot)].into_iter().chain(members).filter_map(requirements).collect();
-    hosts.best_for_all(state, &group, preferred)
+    let best = hosts.best_for_all(state, &group, preferred, avoided)?;
+    // A service that fits nowhere is placed on its own, so that its cause lists every node.
+    (!is_alone || hosts.rank(&group.first()?.0, &best).is_some()).then_some(best)
+}
+
+/// The only controller's node, if there is just one other, and the group is about to create a volume with snapshots.
+/// The members of a replicated database need both nodes.
+fn avoided_controller<'a>(
+    state: &'a ClusterState,
+    service: &Service,
+    slot: &Slot,
+    others: &[&Service],
+) -> Option<&'a NodeId> {
+    let nodes = || state.nodes.values().filter(|node| !node.off);
+    if state.controllers.len() != 1 || nodes().count() != 2 {
+        return None;
+    }
+    let mut volumes = others.iter().chain([&service]).flat_map(|member| state.volumes_of(member.task_spec(), slot));
+    let is_protected = volumes.any(|volume| volume.nodes.is_empty() && state.snapshot_policy(&volume.name).is_some());
+    let is_member = service.spec.task.has_volume_templates() || !members::peers(state, service).is_empty();
+    nodes().find(|node| is_protected && !is_member && state.has_controller(node)).map(|node| &node.id)
 }
 
 /// The members of a replicated database do not count, because they belong on different nodes.

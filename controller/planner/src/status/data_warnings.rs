@@ -26,6 +26,13 @@ pub(super) fn data_warnings(state: &ClusterState, service: &Service) -> Vec<Stri
                 ));
             }
         }
+        if let Some(copy) = state.unused_snapshot(name) {
+            warnings.push(format!(
+                "volume {name} has started empty, although {0} has a snapshot from an earlier cluster: `rctl volume \
+                 revert {1}` uses that, and `rctl volume rm {1}` deletes it",
+                copy.node, copy.name
+            ));
+        }
         for copy in state.copies_of(name).filter(|_| !name.is_of_replica() || service.snapshots.is_some()) {
             if matches!(copy.reason, CopyReason::Abandoned | CopyReason::NewerThanVolume)
                 && copy.is_renamed

@@ -66,7 +66,8 @@ impl ServiceViews {
                     wait.map(|wait| Blocked { tasks: blocked, waits_for: wait.to_string() });
             }
         }
-        view.assessment.data_warnings = super::data_warnings::data_warnings(&draft.state, service);
+        view.assessment.data_warnings = super::data_remedies::data_remedies(&draft.state, service, draft.clock.now);
+        view.assessment.data_warnings.extend(super::data_warnings::data_warnings(&draft.state, service));
         super::certificates::assess(&draft.state, service, draft.clock.now, &mut view.assessment);
         Some(view)
     }

@@ -207,7 +207,7 @@ pub(super) async fn ask_registry(
         credentials,
         download: true,
         architectures: true,
-        variant: String::new(),
+        ..Default::default()
     };
     let reason = match tokio::time::timeout(REGISTRY_TIMEOUT, seen_by(broker, node, Request::ImageResolve(resolve)))
         .await

@@ -195,8 +195,7 @@ pub(in crate::api) async fn lookup(
     if look(broker, nodes, &BTreeSet::from([&reference])).await[&reference].is_local(&reference) {
         return Err(Status::not_found(format!("{reference} names an image on the nodes, not one in a registry")));
     }
-    let resolve =
-        wire::ImageResolve { reference, credentials, download: false, architectures: true, variant: String::new() };
+    let resolve = wire::ImageResolve { reference, credentials, architectures: true, ..Default::default() };
     let seen = tokio::time::timeout(REGISTRY_TIMEOUT, seen_by(broker, node, Request::ImageResolve(resolve))).await;
     let seen = seen.map_err(|_| Status::deadline_exceeded(format!("node {node}: the registry does not respond")))??;
     let seen = seen.into_iter().next().ok_or_else(|| Status::internal(format!("node {node} returned no digest")))?;
@@ -409,8 +408,8 @@ async fn ask(
                 reference: image.to_owned(),
                 credentials,
                 download,
-                architectures: false,
                 variant: variant.to_owned(),
+                ..Default::default()
             },
             timeout,
         )

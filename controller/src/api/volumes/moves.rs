@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use roster_controller_core::{
-    protocol::MOVES,
+    protocol::{MOVES, RECOVERY},
     state::{
         ClusterState, CopyReason, MoveOptions, MovePhase, MoveStep, VolumeCopy, VolumeMove,
         command::{Command, Entry, Outcome, Refusal},
@@ -16,6 +16,7 @@ use roster_model::{
     collect::CollectBTree,
     feature::Feature,
     id::{NodeId, ServiceId, Slot, Version, VolumeName},
+    report::NodeVolume,
     task::{Desired, Task, TaskCondition},
 };
 use roster_proto::wire::{self, volume_move::Phase, volume_request::Request};
@@ -145,7 +146,17 @@ async fn revert(
              that a node has under that name"
         )));
     };
+    if let Some(found) = state.unused_snapshot(name).filter(|found| found.name != copy.name) {
+        return Err(Status::failed_precondition(format!(
+            "volume {name} has started empty in this cluster, so name the copy: `rctl volume revert {}` returns to the \
+             snapshot from the earlier cluster, and `rctl volume revert {}` to the newest copy",
+            found.name, copy.name
+        )));
+    }
     let revert = checked_revert(state, copy, is_dry_run).map_err(not_reverted)?;
+    if revert.creates_volumes {
+        refuse_unknown_data(api, state, &revert).await?;
+    }
     let copies = || revert.copies.values().filter_map(|name| state.volume_copies.get(*name));
     if !is_dry_run && matches!(copy.reason, CopyReason::Import | CopyReason::Abandoned) {
         // Such a copy may have no mark yet, and only marked data is renamed.
@@ -166,15 +177,65 @@ async fn revert(
         restored_copy: copy.name.to_string(),
         restored_since: copy.since.into(),
         restored_reason: copy.reason.to_string(),
+        creates_volumes: revert.creates_volumes,
         ..described(&revert.group, &revert.to)
     };
-    if revert.to == *revert.group.node {
+    if revert.to == *revert.group.node || revert.creates_volumes {
         described.warnings.clear();
     }
-    described
-        .warnings
-        .extend(revert.other_volumes().map(|name| format!("{name} is used together with it, and is not reverted")));
+    described.warnings.extend(not_restored(state, &revert));
     Ok((described, revert.command(options)))
+}
+
+/// A volume that has outlived its cluster is newer than its snapshots, and an apply adopts it.
+async fn refuse_unknown_data(api: &Api, state: &ClusterState, revert: &Revert<'_>) -> Result<(), Status> {
+    let names: Vec<VolumeName> = revert.copies.keys().copied().cloned().collect();
+    let mut found = super::on_nodes(&api.broker, state, &names, false).await;
+    found.retain(|volume| {
+        !state.abandoned.contains_key(&(volume.node.clone(), volume.name.clone()))
+            && state.copies_of(&volume.name).all(|copy| copy.node != volume.node || copy.is_renamed)
+    });
+    let Some(NodeVolume { name, node, .. }) = found.first() else { return Ok(()) };
+    Err(Status::failed_precondition(format!(
+        "{node} has data of volume {name}, which may be newer than the copy: apply its stack to use that data. You can \
+         still revert afterwards"
+    )))
+}
+
+/// Names the data that the replicas use together with the reverted volumes, and that does not return with them.
+fn not_restored(state: &ClusterState, revert: &Revert<'_>) -> Vec<String> {
+    let (from, to) = (revert.group.node, &revert.to);
+    if state.node_is_ready(from) {
+        return revert
+            .other_volumes()
+            .map(|name| format!("{name} is used together with it, and is not reverted"))
+            .collect();
+    }
+    let mut warnings = Vec::new();
+    // Beside older controllers, only anonymous volumes can stay behind.
+    for name in revert
+        .other_volumes()
+        .filter(|name| revert.lost.volumes.contains(*name) || !state.controllers_support(RECOVERY))
+    {
+        let volume = state.volumes.get(name);
+        if volume.is_some_and(|volume| volume.is_as_sent || !volume.has_data()) {
+            continue;
+        }
+        warnings.push(match volume.and_then(|volume| volume.spec.project_source()) {
+            Some(source) => format!(
+                "{source} (volume {name}) has no copy from that time, and starts with only the sent files; its data \
+                 stays on {from}"
+            ),
+            None => format!("volume {name} has no copy from that time, and starts empty; its data stays on {from}"),
+        });
+    }
+    for (service, source) in &revert.lost.directories {
+        warnings.push(format!(
+            "the files in {} stay on {from}: {service} gets what {to} has at that path, or else an empty directory",
+            source.display()
+        ));
+    }
+    warnings
 }
 
 pub(super) fn not_reverted(refusal: Refusal) -> Status {
@@ -274,6 +335,7 @@ pub(super) fn view(api: &Api, state: &ClusterState, moved: &VolumeMove) -> wire:
         not_up: moved.stopped.iter().filter(|_| phase == Phase::Done).filter_map(not_up).collect_map(),
         blocked: phase == Phase::Copying && progress.is_blocked,
         settling: phase == Phase::Done && moved.stopped.iter().any(is_settling),
+        creates_volumes: moved.creates_volumes,
         old_copies: left.map(|copy| copy.name.to_string()).collect(),
         ..Default::default()
     }

@@ -1,5 +1,7 @@
 //! What rctl prints and asks during an apply.
 
+use std::collections::BTreeSet;
+
 use roster_client::{
     Transport,
     apply::{Apply, Observer, Wanted},
@@ -7,12 +9,12 @@ use roster_client::{
 };
 use roster_compose::Loaded;
 use roster_model::{
-    id::Version,
+    id::{ServiceName, Version},
     report::{ServicePlan, SlotAction, StackPlan},
 };
 use roster_proto::wire;
 
-use super::{applied_plan_text, warn, warn_of_rollback};
+use super::{applied_plan_text, data_risks, warn, warn_of_rollback};
 use crate::{
     cli::Reveal,
     commands::{ownership::ApplyGuard, write_out},
@@ -30,6 +32,9 @@ pub(in crate::commands) struct Review<'a> {
     file: Option<&'a Loaded>,
     /// The file's services that could not be checked.
     pub(super) unchecked: Vec<ServicePlan>,
+    /// The services whose images a registry has chosen.
+    pub(in crate::commands) registry_tags: BTreeSet<ServiceName>,
+    are_risks_confirmed: bool,
     printed: Option<String>,
     has_warned: bool,
     are_stops_confirmed: bool,
@@ -44,6 +49,8 @@ impl<'a> Review<'a> {
             guard: None,
             file: None,
             unchecked: Vec::new(),
+            registry_tags: BTreeSet::new(),
+            are_risks_confirmed: false,
             printed: None,
             has_warned: false,
             are_stops_confirmed: false,
@@ -105,6 +112,10 @@ impl Observer for Review<'_> {
             self.has_warned = true;
         }
         self.print_plan(wanted, plan)?;
+        if !self.are_risks_confirmed {
+            data_risks::confirm(plan, &self.registry_tags)?;
+            self.are_risks_confirmed = true;
+        }
         if !self.are_stops_confirmed {
             self.are_stops_confirmed = confirm_stops(plan)?;
         }

@@ -11,7 +11,7 @@ use roster_client::{
     images::{self, Purpose},
 };
 use roster_compose::{Loaded, Options, build_spec::Named, outline::outline};
-use roster_model::{id::ServiceName, report::ServiceView, spec::ServiceSpec};
+use roster_model::{collect::CollectBTree, id::ServiceName, image::ImageName, report::ServiceView, spec::ServiceSpec};
 
 use crate::{
     cli::SpecFile,
@@ -37,6 +37,8 @@ pub(in crate::commands) struct Sources {
     send_files: bool,
     /// Ask before a stored directory changes.
     pub(in crate::commands) confirms_changes: bool,
+    /// After [`Self::prepare`]: the services whose tags a registry has resolved, without `pull_policy: always`.
+    pub(in crate::commands) registry_tags: BTreeSet<ServiceName>,
 }
 
 impl Sources {
@@ -71,7 +73,14 @@ impl Sources {
             })
         };
         let selected = services.iter().map(find).collect::<Result<_, _>>()?;
-        Ok(Self { loaded, selected, unselected: BTreeMap::new(), send_files, confirms_changes: false })
+        Ok(Self {
+            loaded,
+            selected,
+            unselected: BTreeMap::new(),
+            send_files,
+            confirms_changes: false,
+            registry_tags: BTreeSet::new(),
+        })
     }
 
     /// Pins the selected services to their images and files. For a plan, nothing is stored under a name.
@@ -116,8 +125,10 @@ impl Sources {
         } else {
             loaded.stack.services.values().map(|service| service.task.image.clone()).collect()
         };
+        let with_digest = services_with_digest(loaded);
         downloads::during(client, &shown, images::pin_file(client, loaded, purpose, find_login, notice::print))
             .await??;
+        self.registry_tags = &(&services_with_digest(loaded) - &with_digest) - &loaded.always_pulled;
         if purpose == Purpose::Apply {
             sent.upload(options).await?;
             project.prepare_directories(&self.wanted(), client).await?;
@@ -166,6 +177,11 @@ impl Sources {
             false => Wanted::Services(stack.into(), self.selected.iter().map(ToString::to_string).collect()),
         }
     }
+}
+
+fn services_with_digest(loaded: &Loaded) -> BTreeSet<ServiceName> {
+    let services = loaded.stack.services.iter().filter(|(_, spec)| ImageName::split(&spec.task.image).digest.is_some());
+    services.map(|(name, _)| name.clone()).collect_set()
 }
 
 fn reachable(start: &BTreeSet<ServiceName>, next: impl Fn(&ServiceName) -> Vec<ServiceName>) -> BTreeSet<ServiceName> {

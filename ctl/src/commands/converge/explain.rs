@@ -108,6 +108,9 @@ pub(super) async fn details(client: &Client, goal: &Goal, seen: &Seen, shown: &B
         } else if view.has_failed_permanently() && view.hold.is_none() {
             let _ = writeln!(out, "    `rctl restart {}` runs it again", view.id);
         }
+        for warning in &view.assessment.data_warnings {
+            let _ = writeln!(out, "    {}", clean(warning));
+        }
         if view.assessment.blocked_update.is_some() {
             let _ =
                 writeln!(out, "    `rctl rollout resume --force {}` continues anyway, and may interrupt it", view.id);

@@ -84,6 +84,9 @@ pub(in crate::commands) async fn follow(
         return Ok(Outcome::Detached);
     };
     let volumes = ended.volumes.join(", ");
+    if ended.phase() == Phase::Aborted && ended.creates_volumes {
+        return Err(Error::Refused(format!("{volumes} was not restored: {}", clean(&ended.reason))));
+    }
     if ended.phase() == Phase::Aborted {
         let outcome = if moved.restored_copy.is_empty() { "did not move" } else { "was not reverted" };
         return Err(Error::Refused(format!(

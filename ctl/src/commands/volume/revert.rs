@@ -49,6 +49,9 @@ pub(in crate::commands) fn effect(planned: &wire::VolumeMove) -> String {
     let wire::VolumeMove { volumes, from, restored_copy, restored_since, restored_reason, .. } = planned;
     let (volumes, age) = (volumes.join(", "), ago(now(), Timestamp(*restored_since)));
     let reason = if restored_reason.is_empty() { String::new() } else { format!(" ({restored_reason})") };
+    if planned.creates_volumes {
+        return format!("This creates {volumes} on {} from {restored_copy}{reason}, which is {age} old.", planned.to);
+    }
     format!(
         "This returns {volumes} to {restored_copy}{reason}, which is {age} old. The present data stays on {from}, as another copy."
     )

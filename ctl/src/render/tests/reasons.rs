@@ -138,6 +138,8 @@ fn why_a_file_would_fit_or_not() {
     };
     let service = |name: &str, action, slots| ServicePlan {
         docker_api: None,
+        has_data: false,
+        found_snapshots: Vec::new(),
         service: name.parse().unwrap(),
         action,
         fields: Vec::new(),

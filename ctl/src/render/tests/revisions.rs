@@ -9,6 +9,8 @@ fn what_was_applied_and_what_came_of_it() {
     let field = |path: &str| FieldChange { path: path.into(), before: Some("1".into()), after: Some("2".into()) };
     let change = |name: &str, action, fields| ServicePlan {
         docker_api: None,
+        has_data: false,
+        found_snapshots: Vec::new(),
         service: name.parse().unwrap(),
         action,
         fields,

@@ -34,6 +34,8 @@ fn every_hold_says_who_and_what_to_type() {
 fn revisions_differ_service_by_service() {
     let change = |name: &str, action, fields| ServicePlan {
         docker_api: None,
+        has_data: false,
+        found_snapshots: Vec::new(),
         service: name.parse().unwrap(),
         action,
         fields,

@@ -13,7 +13,7 @@ use crate::state::{Hold, Service, Volume, command::Findings};
 
 impl Edit<'_> {
     pub(super) fn note_findings(&mut self, found: &Findings) {
-        found.volumes.iter().for_each(|(name, nodes)| self.adopt_volume(name, nodes));
+        found.volumes.iter().for_each(|(name, nodes)| self.adopt_volume(name, nodes, found.supports_convergence));
         if !found.image_architectures.is_empty() {
             self.note_architectures(&found.image_architectures);
         }
@@ -23,7 +23,14 @@ impl Edit<'_> {
         for (id, directories) in &found.directories {
             let Some(service) = self.state.services.get(id) else { continue };
             let mut next = Service::clone(service);
-            next.directories.extend(directories.clone());
+            for (source, record) in directories {
+                // The nodes may have been asked before a revert took the service away from its holder.
+                let is_outdated = service.relocations.contains_key(source)
+                    && record.holder.as_ref().is_some_and(|it| self.state.last_user_of(service, source) != Some(it));
+                if !is_outdated {
+                    next.directories.insert(source.clone(), record.clone());
+                }
+            }
             next.directories.retain(|source, _| service.spec.pinned_sources().any(|pinned| pinned == source));
             if next.directories != service.directories {
                 self.put_service(next);
@@ -52,6 +59,16 @@ impl Edit<'_> {
                 && volume.is_as_sent != *is_as_sent
             {
                 self.put_volume(Volume { is_as_sent: *is_as_sent, ..Volume::clone(volume) });
+            }
+        }
+        for (node, name, is_there) in &found.unknown_data {
+            if let Some(volume) = self.state.volumes.get(name) {
+                let mut next = Volume::clone(volume);
+                let has_changed =
+                    if *is_there { next.unknown_on.insert(node.clone()) } else { next.unknown_on.remove(node) };
+                if has_changed {
+                    self.put_volume(next);
+                }
             }
         }
         for (node, name, version) in &found.renamed {
@@ -93,11 +110,12 @@ impl Edit<'_> {
 
     /// Adopts volume data that the cluster had no record of, as after a restore or a reinstallation. If several nodes
     /// have data, the right one is unknown, so the placement of the first replica chooses among them.
-    fn adopt_volume(&mut self, name: &VolumeName, found: &BTreeMap<NodeId, Option<Version>>) {
+    /// `is_restored` is false while older controllers would drop that field.
+    fn adopt_volume(&mut self, name: &VolumeName, found: &BTreeMap<NodeId, Option<Version>>, is_restored: bool) {
         let services = self.state.services.values().filter(|service| !service.volume_templates.is_empty());
         services.cloned().collect::<Vec<_>>().iter().for_each(|service| self.create_from_template(service, name));
         let Some(volume) = self.state.volumes.get(name).filter(|volume| volume.all_nodes().is_empty()) else { return };
-        let mut next = Volume::clone(volume);
+        let mut next = Volume { is_restored, ..Volume::clone(volume) };
         match found.first_key_value().filter(|_| found.len() == 1) {
             Some((node, mark)) => {
                 next.nodes.insert(node.clone(), Hold::Filled);

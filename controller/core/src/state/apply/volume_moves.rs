@@ -11,12 +11,14 @@ use roster_model::{
     event::Action,
     id::{NodeId, Version, VolumeName},
     report::CopyRole,
+    spec::VolumeSpec,
     task::Task,
 };
 
 use super::Edit;
 use crate::state::{
-    CopyReason, Hold, MoveOptions, MovePhase, MoveStep, MovedVolume, Volume, VolumeCopy, VolumeMove, command::Refusal,
+    CopyReason, Hold, LostData, MoveOptions, MovePhase, MoveStep, MovedVolume, Volume, VolumeCopy, VolumeMove,
+    command::Refusal,
 };
 
 /// How many ended moves are kept, so that a client can still learn the outcome.
@@ -31,7 +33,7 @@ impl Edit<'_> {
     ) -> Result<(), Refusal> {
         self.refuse_more_copies()?;
         let volumes = volumes.iter().map(|name| (name, None)).collect_map();
-        let Some(moved) = self.new_move(volumes, to, options, CopyReason::Move)? else { return Ok(()) };
+        let Some(moved) = self.new_move(volumes, to, options, CopyReason::Move, false)? else { return Ok(()) };
         self.add_incoming_copies(&moved);
         self.put_move(moved, |it| format!("is being copied from {} to {}", it.from, it.to));
         Ok(())
@@ -48,6 +50,8 @@ impl Edit<'_> {
         copies: &BTreeSet<VolumeName>,
         to: Option<&NodeId>,
         options: MoveOptions,
+        lost: &LostData,
+        creates_volumes: bool,
     ) -> Result<(), Refusal> {
         let restorable = |name: &VolumeName| {
             let copy = self.state.volume_copies.get(name).filter(|copy| copy.is_restorable());
@@ -63,12 +67,16 @@ impl Edit<'_> {
         let volumes = copies.iter().map(|copy| (&copy.of, Some(&**copy))).collect_map();
         let reason = match to {
             None => CopyReason::Move,
+            Some(_) if creates_volumes => CopyReason::Revert,
             Some(_) if self.state.node_is_ready(self.state.owner_of(&first.of)?.0) => CopyReason::Revert,
             Some(_) => CopyReason::Abandoned,
         };
-        let Some(mut moved) = self.new_move(volumes, to.unwrap_or(&first.node), options, reason)? else {
+        let Some(mut moved) = self.new_move(volumes, to.unwrap_or(&first.node), options, reason, creates_volumes)?
+        else {
             return Ok(());
         };
+        moved.lost.clone_from(lost);
+        self.state.check_revert(&moved)?;
         match unfinished {
             _ if moved.volumes.values().any(|volume| volume.source.is_some()) => {
                 self.refuse_unknown_writers(&moved)?;
@@ -96,12 +104,13 @@ impl Edit<'_> {
         to: &NodeId,
         options: MoveOptions,
         reason: CopyReason,
+        creates_volumes: bool,
     ) -> Result<Option<VolumeMove>, Refusal> {
         let epoch = volumes.keys().map(|name| self.next_epoch(name)).fold(self.version, Version::max);
         let (mut from, mut moved) = (None, BTreeMap::new());
         for (&name, copy) in &volumes {
             let cannot = |why: String| Refusal::CannotMove { volume: name.clone(), why };
-            let (owner, old_epoch) = self.state.owner_of(name)?;
+            let (owner, old_epoch) = if creates_volumes { (to, epoch) } else { self.state.owner_of(name)? };
             if self.state.move_of(name).is_some() {
                 return Err(Refusal::VolumeMoving(name.clone()));
             }
@@ -143,6 +152,8 @@ impl Edit<'_> {
             stopped: BTreeSet::new(),
             is_forced: false,
             reason,
+            lost: LostData::default(),
+            creates_volumes,
         }))
     }
 
@@ -166,6 +177,12 @@ impl Edit<'_> {
                     return Err(Refusal::Stale { base: *base, now: self.state.version });
                 }
                 self.refuse_unknown_writers(&moved)?;
+                self.state.check_revert(&moved)?;
+                for name in moved.volumes.keys().filter(|name| moved.creates_volumes && !name.is_of_replica()) {
+                    if !self.state.volumes.contains_key(name) {
+                        self.create_volume(name, &VolumeSpec::default())?;
+                    }
+                }
                 self.switch(moved);
             }
             (MoveStep::Finish, MovePhase::Switching) => {
@@ -214,12 +231,19 @@ impl Edit<'_> {
                 None => continue,
             }
             self.state.volume_copies.remove(&part.incoming);
+            if moved.is_revert {
+                self.note_restored(name, moved.creates_volumes);
+            }
+            if moved.creates_volumes {
+                continue;
+            }
             let old = self.new_copy(&moved, name, &part.old, (&moved.from, part.old_epoch), role);
             self.put_copy(VolumeCopy { is_renamed: false, ..old });
             if !self.state.nodes.contains_key(&moved.from) && moved.reason != CopyReason::Move {
                 self.forget_copies_on(&moved.from);
             }
         }
+        self.continue_without_lost_data(&moved);
         self.put_move(VolumeMove { phase: MovePhase::Switching, ..moved }, |it| format!("now belongs to {}", it.to));
     }
 
@@ -231,7 +255,7 @@ impl Edit<'_> {
         self.put_move(next, |it| format!("is not moved to {}: {reason}", it.to));
     }
 
-    fn new_copy(
+    pub(super) fn new_copy(
         &self,
         moved: &VolumeMove,
         of: &VolumeName,

@@ -17,11 +17,15 @@ use roster_model::{
 };
 
 use super::Edit;
-use crate::state::{CopyReason, Hold, MAX_VOLUMES, Service, Volume, command::Refusal};
+use crate::{
+    protocol::RECOVERY,
+    state::{CopyReason, Hold, MAX_VOLUMES, Service, Volume, command::Refusal},
+};
 
 impl Edit<'_> {
     /// Creates or updates the volumes that a stack's Compose file declares.
     pub(super) fn declare_volumes(&mut self, stack: &StackSpec) -> Result<(), Refusal> {
+        self.claim_restored_volumes(stack);
         for (name, spec) in stack.volumes.iter().filter(|(name, _)| !name.is_template()) {
             let is_covered_directory = spec.project_source().is_some() && !spec.no_snapshots;
             let snapshots = spec.snapshots.or(stack.snapshots.filter(|_| is_covered_directory));
@@ -52,6 +56,16 @@ impl Edit<'_> {
             }
         }
         Ok(())
+    }
+
+    /// A volume that a revert has created belongs to the first stack that declares it.
+    fn claim_restored_volumes(&mut self, stack: &StackSpec) {
+        for volume in self.state.volumes.clone().values().filter(|volume| volume.is_restored && volume.stack.is_none())
+        {
+            if stack.volumes.iter().any(|(name, spec)| name.matches(&volume.name) && !spec.external) {
+                self.put_volume(Volume { stack: Some(stack.name.clone()), ..Volume::clone(volume) });
+            }
+        }
     }
 
     /// Records the specs of the stack's volume templates in the services that use them, and updates the volumes that
@@ -175,6 +189,8 @@ impl Edit<'_> {
             kept_for: BTreeSet::new(),
             missed_snapshots: None,
             is_as_sent: false,
+            is_restored: false,
+            unknown_on: BTreeSet::new(),
             creator: self.creator(stack),
         });
         self.emit_volume(Action::Create, stack, || format!("volume {name} is created"));
@@ -225,7 +241,7 @@ impl Edit<'_> {
         self.emit_for_volume(Action::Move, name, message);
     }
 
-    fn give_up_data(&mut self, volume: &Volume) {
+    pub(super) fn give_up_data(&mut self, volume: &Volume) {
         let (name, epoch) = (&volume.name, self.next_epoch(&volume.name));
         let mut next = Volume { nodes: BTreeMap::new(), ..volume.clone() };
         if volume.epoch.is_some() {
@@ -272,12 +288,23 @@ impl Edit<'_> {
             }
         }
         self.put_volume(next);
+        self.note_restored(name, false);
         // An old copy may have data that the adopted directory lacks.
         self.change_old_copies(name, CopyRole::Kept);
         self.emit_volume(Action::Update, volume.stack.as_ref(), || {
             format!("volume {name} now uses the data on {node}")
         });
         Ok(())
+    }
+
+    /// Records that the user has chosen the volume's data, if it is new or has a found snapshot.
+    pub(super) fn note_restored(&mut self, name: &VolumeName, is_new: bool) {
+        if let Some(volume) = self.state.volumes.get(name)
+            && self.state.controllers_support(RECOVERY)
+            && (is_new || self.state.found_snapshot(name).is_some())
+        {
+            self.put_volume(Volume { is_restored: true, ..Volume::clone(volume) });
+        }
     }
 
     pub(super) fn next_epoch(&self, name: &VolumeName) -> Version {

@@ -2,16 +2,19 @@
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
-use roster_controller_core::state::{ClusterState, Service, Volume};
+use roster_controller_core::state::{ClusterState, Service, Volume, VolumeCopy};
 use roster_model::{
     collect::CollectBTree,
     id::{NodeId, Slot, VolumeName},
     report::{DirectoryPin, SlotAction, SlotPlan, VolumePin},
     spec::ANONYMOUS_VOLUME_WAIT,
     spec::{Mode, StackSpec, Storage, UpdateOrder},
+    time::Timestamp,
+    units::HumanDuration,
 };
 
 use crate::{
+    dry_runs::inspection::Inspection,
     locality::{
         members,
         volumes::{self, Data, Pin},
@@ -107,6 +110,56 @@ pub(super) fn left_by_removed_stacks(
         }
     }
     warnings
+}
+
+/// Whether the service has written to a volume or a directory, or may have.
+pub(super) fn has_data(state: &ClusterState, service: &Service) -> bool {
+    let spec = &service.spec.task;
+    let is_written = |volume: &Arc<Volume>| {
+        !volume.is_as_sent && (volume.has_data() || !volume.per_node.is_empty() || !volume.spec.is_local())
+    };
+    let in_named = spec.writable_volumes().any(|name| state.volumes.get(name).map_or(name.is_template(), is_written));
+    let mut anonymous = service.anonymous_volumes.keys().filter_map(|name| state.anonymous_volume(name));
+    let in_anonymous = match service.tracks_anonymous_volumes() {
+        true => anonymous.any(|volume| volume.node.is_some_and(|node| volume.has_data_on(node))),
+        false => service.has_anonymous_volumes(),
+    };
+    in_named || in_anonymous || spec.writable_sources().next().is_some()
+}
+
+/// The snapshots from an earlier cluster of the volumes that the service would start with empty. One stands for all
+/// that a revert to it restores.
+pub(super) fn found_snapshots<'a>(
+    state: &'a ClusterState,
+    service: &Service,
+    inspection: &Inspection,
+) -> Vec<&'a VolumeCopy> {
+    let is_own = |name: &VolumeName| match name.is_of_replica() {
+        true => name.possible_owners().any(|id| id == service.id) && !inspection.anonymous_volumes.contains(name),
+        false => service.spec.task.volumes().any(|mounted| mounted.matches(name)),
+    };
+    let volumes = state.volume_copies.values().map(|copy| &copy.of).filter(|name| is_own(name)).collect_set();
+    let mut volumes = Vec::from_iter(volumes);
+    volumes.retain(|name| state.is_unplaced(name) && state.move_of(name).is_none());
+    volumes.sort_by_key(|name| name.is_of_replica());
+    let mut snapshots: Vec<&VolumeCopy> = Vec::new();
+    for snapshot in volumes.into_iter().filter_map(|name| state.found_snapshot(name)) {
+        if !snapshots.iter().any(|other| other.is_sibling(snapshot)) {
+            snapshots.push(snapshot);
+        }
+    }
+    snapshots
+}
+
+pub(super) fn starts_empty(snapshot: &VolumeCopy, now: Timestamp) -> String {
+    format!(
+        "volume {} starts empty, although {} has a snapshot from an earlier cluster that is {} old: `rctl volume revert \
+         {}` restores it",
+        snapshot.of,
+        snapshot.node,
+        HumanDuration(now.since(snapshot.since)),
+        snapshot.name
+    )
 }
 
 /// Warns if replicas get their own volumes on one node, where a single failure affects them all.

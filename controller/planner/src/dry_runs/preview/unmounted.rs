@@ -1,4 +1,5 @@
-//! Names every volume or directory with data that is mounted before a change, and not after it.
+//! Names every volume or directory with data that is mounted before a change, and not after it. An image's `VOLUME`
+//! counts as a mount.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,6 +17,8 @@ use roster_model::{
         sent_files::{SOURCE_LABEL, STORED_ENTRY},
     },
 };
+
+use crate::dry_runs::inspection::Inspection;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Source {
@@ -48,7 +51,7 @@ impl fmt::Display for Source {
 /// A source that a replica can write to before the change.
 struct Written<'a> {
     source: Source,
-    /// `None`: a `VOLUME` of the image, whose path only the nodes know.
+    /// `None`: a `VOLUME` of an image that was not inspected.
     target: Option<&'a Path>,
     /// It exists only if the image has a `VOLUME` at `target`.
     is_uncertain: bool,
@@ -59,15 +62,26 @@ pub(super) struct ServiceChange<'a> {
     before: &'a ClusterState,
     /// The state after the command, before any planning.
     asked: &'a ClusterState,
+    inspection: &'a Inspection,
     old: &'a Service,
     /// `None`: it is removed.
     new: Option<&'a Service>,
 }
 
 impl<'a> ServiceChange<'a> {
-    pub(super) fn new(before: &'a ClusterState, asked: &'a ClusterState, old: &'a Service) -> Self {
+    pub(super) fn new(
+        before: &'a ClusterState,
+        asked: &'a ClusterState,
+        inspection: &'a Inspection,
+        old: &'a Service,
+    ) -> Self {
         let new = asked.services.get(&old.id).filter(|service| !service.removing).map(Arc::as_ref);
-        Self { before, asked, old, new }
+        Self { before, asked, inspection, old, new }
+    }
+
+    /// `None` if they are not known.
+    fn image_volumes(&self, service: &Service) -> Option<&'a Vec<PathBuf>> {
+        self.inspection.image_volumes.get(&service.spec.task.image)
     }
 
     pub(super) fn warnings(&self, slots: &[SlotPlan]) -> Vec<String> {
@@ -77,7 +91,11 @@ impl<'a> ServiceChange<'a> {
         for plan in if slots.is_empty() { &first } else { slots } {
             // A stopped service still has its volumes.
             let stays = self.new.is_some_and(|new| new.stopped || plan.action != SlotAction::Stop);
-            if stays && self.new.is_some_and(|new| new.spec.task.mounts == self.old.spec.task.mounts) {
+            let has_same_mounts = |new: &Service| {
+                new.spec.task.mounts == self.old.spec.task.mounts
+                    && self.image_volumes(new) == self.image_volumes(self.old)
+            };
+            if stays && self.new.is_some_and(has_same_mounts) {
                 continue;
             }
             for written in self.written(&plan.slot) {
@@ -89,7 +107,23 @@ impl<'a> ServiceChange<'a> {
                 }
             }
         }
+        warnings.extend(self.moved_image_volume());
         warnings
+    }
+
+    /// Warns if the data stays mounted where only the old image has a `VOLUME`, and the new one has another.
+    fn moved_image_volume(&self) -> Option<String> {
+        let new = self.new?;
+        let (before, after) = (self.image_volumes(self.old)?, self.image_volumes(new)?);
+        let is_mounted = |path: &Path| mount_at(new, path).is_some_and(|mount| is_writable(new, mount));
+        let from = before.iter().find(|path| !after.contains(path) && is_mounted(path))?;
+        let to = after.iter().find(|path| !before.contains(path) && mount_at(new, path).is_none())?;
+        Some(format!(
+            "the new image has a VOLUME at {} instead of {}, so it may not use the data that is mounted there; read its \
+             upgrade notes",
+            to.display(),
+            from.display()
+        ))
     }
 
     fn written(&self, slot: &Slot) -> Vec<Written<'a>> {
@@ -100,6 +134,13 @@ impl<'a> ServiceChange<'a> {
             }
         }
         if !old.has_image_volumes {
+            return written;
+        }
+        if let Some(paths) = self.image_volumes(old) {
+            for path in paths.iter().filter(|path| mount_at(old, path).is_none()) {
+                let source = Source::Volume(VolumeName::of_replica(&old.id, slot, path));
+                written.push(Written { source, target: Some(path), is_uncertain: false });
+            }
             return written;
         }
         let mut covered = BTreeMap::new();
@@ -134,7 +175,11 @@ impl<'a> ServiceChange<'a> {
             }
             let is_anonymous = matches!(&written.source, Source::Volume(name) if name.is_of_replica());
             let is_covered = written.target.is_some_and(|target| mount_at(new, target).is_some());
-            if stays && is_anonymous && new.has_image_volumes && !is_covered {
+            let is_source =
+                |path: &PathBuf| Source::Volume(VolumeName::of_replica(&new.id, slot, path)) == written.source;
+            let is_declared =
+                self.image_volumes(new).map_or(new.has_image_volumes, |paths| paths.iter().any(is_source));
+            if stays && is_anonymous && is_declared && !is_covered {
                 return true;
             }
         }

@@ -1,0 +1,69 @@
+//! Releases a revert's replicas from the data that stays on their lost node. Nothing is deleted there.
+
+use std::path::Path;
+
+use roster_model::{
+    event::Action,
+    id::{ServiceId, VolumeName},
+    report::CopyRole,
+};
+
+use super::Edit;
+use crate::state::{Directory, Presence, Service, VolumeCopy, VolumeMove};
+
+impl Edit<'_> {
+    /// Anonymous volumes need no change, because they never keep a replica from its other volumes.
+    pub(super) fn continue_without_lost_data(&mut self, moved: &VolumeMove) {
+        for name in &moved.lost.volumes {
+            self.leave_volume(name, moved);
+        }
+        for (service, source) in &moved.lost.directories {
+            self.leave_directory(service, source, moved);
+        }
+    }
+
+    fn leave_volume(&mut self, name: &VolumeName, moved: &VolumeMove) {
+        let volume = self.state.volumes.get(name).filter(|volume| volume.nodes.contains_key(&moved.from));
+        let Some(volume) = volume.filter(|_| self.state.move_of(name).is_none()).cloned() else { return };
+        let epoch = self.state.owner_of(name).ok().map(|(_, epoch)| epoch);
+        self.give_up_data(&volume);
+        if !volume.has_data() || volume.is_as_sent {
+            return;
+        }
+        // As a copy of this revert, it is protected from `node rm`, and returns together with the reverted volumes.
+        if let Some(epoch) = epoch
+            && let Ok(copy) = name.of_copy(epoch)
+            && self.state.nodes.contains_key(&moved.from)
+            && !self.state.volumes.contains_key(&copy)
+        {
+            self.state.abandoned.remove(&(moved.from.clone(), name.clone()));
+            let copy = self.new_copy(moved, name, &copy, (&moved.from, epoch), CopyRole::Kept);
+            self.put_copy(VolumeCopy { is_renamed: false, ..copy });
+        }
+        self.emit_for_volume(Action::Lost, name, format!("volume {name} continues without its data on {}", moved.from));
+    }
+
+    fn leave_directory(&mut self, id: &ServiceId, source: &Path, moved: &VolumeMove) {
+        let Some(service) = self.state.services.get(id).cloned() else { return };
+        let mut next = Service::clone(&service);
+        next.relocations.retain(|known, _| service.spec.task.sources().any(|mounted| mounted == known));
+        let relocation = next.relocations.entry(source.to_owned()).or_default();
+        relocation.nodes.remove(&moved.from);
+        relocation.nodes.insert(moved.to.clone());
+        relocation.supersedes.retain(|task| self.state.tasks.contains_key(task));
+        for slot in self.state.slots_of(id) {
+            if self.state.holder_of(&service, Some(slot), source) == Some(&moved.from) {
+                let placed = self.state.tasks_in(id, slot).filter(|task| task.node.is_some());
+                relocation.supersedes.extend(placed.map(|task| task.id.clone()));
+            }
+        }
+        if service.spec.owned_sources().any(|owned| owned == source) {
+            let (holder, nodes) = (Some(moved.to.clone()), [moved.to.clone()].into());
+            next.directories.insert(source.to_owned(), Directory { holder, presence: Presence::Nothing, nodes });
+        }
+        self.put_service(next);
+        self.emit_volume(Action::Lost, Some(&id.stack), || {
+            format!("{id} continues without the files in {} on {}", source.display(), moved.from)
+        });
+    }
+}
