@@ -21,6 +21,7 @@ mod signal;
 mod stats;
 mod top;
 mod usage;
+mod volume_backups;
 mod volume_messages;
 mod volume_moves;
 mod volume_snapshots;

@@ -42,6 +42,7 @@ pub mod refusals;
 mod renewal;
 mod scrape;
 pub mod serve;
+mod stack_data;
 pub mod status;
 mod survey;
 pub mod telemetry;

@@ -8,13 +8,16 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_controller_core::state::{ClusterState, Presence, command::Findings};
+use roster_controller_core::{
+    protocol::BACKUPS,
+    state::{ClusterState, Presence, command::Findings},
+};
 use roster_model::{
     collect::CollectBTree,
     feature::Feature,
     id::{NodeId, ServiceId, VolumeName},
     report::NodeVolume,
-    spec::{ServiceSpec, StackSpec},
+    spec::{RESTORED_LABEL, ServiceSpec, StackSpec},
 };
 use roster_proto::wire::{self, volume_answer::Answer, volume_request::Request as Asked};
 
@@ -107,9 +110,26 @@ pub(crate) async fn of_stack(
         sources.map(|(source, usage)| ((id.clone(), source.to_owned()), usage)).collect::<Vec<_>>()
     };
     let sources: Sources = stack.services.iter().flat_map(unplaced).collect_map();
-    let (mut found, directories) = tokio::join!(unrecorded(broker, state, stack), directories(broker, state, &sources));
-    found.directories = directories.directories;
-    found
+    let (found, directories, restored) = tokio::join!(
+        unrecorded(broker, state, stack),
+        directories(broker, state, &sources),
+        restored(broker, state, stack)
+    );
+    Findings { directories: directories.directories, restored, ..found }
+}
+
+/// The anonymous volumes that were restored for services which do not exist yet.
+async fn restored(broker: &Arc<Broker>, state: &ClusterState, stack: &StackSpec) -> BTreeMap<VolumeName, NodeId> {
+    let ids = stack.services.keys().map(|name| ServiceId::new(stack.name.clone(), name.clone()));
+    let new: Vec<ServiceId> = ids.filter(|id| state.services.get(id).is_none_or(|it| it.removing)).collect();
+    if new.is_empty() || !state.controllers_support(BACKUPS) {
+        return BTreeMap::new();
+    }
+    let of_node = async |node: NodeId| Some(listed(&node, ask_briefly(broker, &node, listing([], false)).await?));
+    let nodes = ready(state).into_iter().filter(|node| state.node_knows(node, Feature::Backups));
+    let mut found: Vec<NodeVolume> = join_all(nodes.map(of_node)).await.into_iter().flatten().flatten().collect();
+    found.retain(|it| it.labels.contains_key(RESTORED_LABEL) && it.name.possible_owners().any(|id| new.contains(&id)));
+    found.into_iter().map(|volume| (volume.name, volume.node)).collect_map()
 }
 
 async fn unrecorded(broker: &Arc<Broker>, state: &ClusterState, stack: &StackSpec) -> Findings {
@@ -214,6 +234,7 @@ pub(crate) fn presences(answers: Vec<Answer>) -> BTreeMap<PathBuf, Presence> {
             | Answer::Content(_)
             | Answer::Data(_)
             | Answer::Identities(_)
+            | Answer::PathContent(_)
             | Answer::ProjectFiles(_)
             | Answer::MountedWritable(_)
             | Answer::ParentsOfCreated(_)

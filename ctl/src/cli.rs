@@ -1,6 +1,7 @@
 //! Definition of the command line and its help text.
 
 mod aliases;
+mod backup;
 mod build;
 mod cluster;
 mod command_start;
@@ -35,6 +36,7 @@ use clap_complete::ArgValueCompleter;
 use roster_client::{ConnectOptions, Variables};
 use roster_model::report::ServicePlan;
 
+pub use self::backup::{BackupStack, Excluded, RestoreStack};
 pub use self::build::{Build, StepNetwork};
 pub use self::cluster::{
     AgentDir, Cluster, Confirm, Context, Init, Join, MachineRole, Restore, Setting, Token, User, UserRole, What,
@@ -220,6 +222,14 @@ Examples:
     /// Apply an earlier revision of a stack again
     #[command(after_help = history::ROLLBACK)]
     Rollback(Rollback),
+
+    /// Save all data of a stack as a tar archive, while it runs
+    #[command(after_help = backup::BACKUP)]
+    Backup(BackupStack),
+
+    /// Replace the data of a stack with that of a backup, on any cluster
+    #[command(after_help = backup::RESTORE)]
+    Restore(RestoreStack),
 
     /// Follow, pause, resume or undo updates
     #[command(subcommand, arg_required_else_help = true)]

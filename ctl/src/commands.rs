@@ -1,6 +1,7 @@
 //! One module per command. Each calls the controller, waits if required, and prints the result.
 
 mod apply;
+mod backup;
 mod build;
 mod cluster;
 mod config;
@@ -37,6 +38,7 @@ mod project;
 mod project_files;
 mod registry;
 mod remove;
+mod restore;
 mod rollback;
 mod rollout;
 mod scale;
@@ -81,6 +83,8 @@ pub async fn run(mut cli: Cli) -> Result<Outcome, Error> {
         Command::Fetch(args) => project_files::fetch::run(args, &options).await,
         Command::History(args) => history::list(args, &mut connect().await?).await,
         Command::Rollback(args) => rollback::run(args, &mut connect().await?, &options).await,
+        Command::Backup(args) => backup::run(args, &options).await,
+        Command::Restore(args) => restore::run(args, &options).await,
         Command::Rollout(args) => rollout::run(args, &mut connect().await?, &options).await,
         Command::Why(args) => why::run(args, connect, &options).await,
         Command::Ps(args) => list::tasks(args, &mut connect().await?).await,

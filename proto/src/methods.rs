@@ -171,6 +171,8 @@ const METHODS: &[Method] = &[
     row("Volumes/Adopt", Kind::Change, Operators, "adopt volumes"),
     row("Volumes/Snapshot", Kind::Agents, Operators, "take snapshots"),
     row("Volumes/RevisionSnapshots", Kind::Agents, Operators, "revert volumes"),
+    row("Volumes/StackData", Kind::Agents, Operators, "back up and restore stacks"),
+    row("Volumes/BackupData", Kind::Agents, Operators, "read volumes"),
     row("Volumes/Export", Kind::Agents, Operators, "read volumes"),
     row("Volumes/Import", Kind::Agents, Operators, "write to volumes"),
     row("Volumes/Replace", Kind::Agents, Operators, "write to volumes"),

@@ -69,9 +69,12 @@ pub use self::{
     containers::{
         Seen,
         reservations::ReservationMonitor,
-        snapshot_pause::{PauseError, SnapshotPause},
+        snapshot_pause::{PauseError, PausedData, SnapshotPause},
     },
-    volumes::{ImportLayout, ImportMode, Source, VolumeError, VolumeMoves, Wanted as WantedVolume, WriteScanner},
+    volumes::{
+        HeldCopies, HostPath, ImportLayout, ImportMode, Source, VolumeError, VolumeMoves, Wanted as WantedVolume,
+        WriteScanner,
+    },
 };
 
 /// The major and minor version of the oldest kernel that can run containers: the first with mount_setattr(2).
@@ -345,8 +348,39 @@ impl LinuxRuntime {
     }
 
     /// Prepares to freeze the containers that can write to the volumes, for at most `limit`. Blocks.
-    pub fn prepare_pause(&self, volumes: Vec<VolumeName>, limit: Duration) -> Result<SnapshotPause, PauseError> {
-        Arc::clone(&self.containers).prepare_pause(volumes, limit)
+    pub fn prepare_pause(&self, data: PausedData, limit: Duration) -> Result<SnapshotPause, PauseError> {
+        Arc::clone(&self.containers).prepare_pause(data, limit)
+    }
+
+    /// Lets a backup write and read these temporary copies until the result is dropped.
+    pub fn hold_backup_copies(&self, names: &[VolumeName]) -> HeldCopies {
+        self.containers.volumes().hold_backup_copies(names)
+    }
+
+    /// Removes the temporary copies that no backup holds. Blocks on disk I/O.
+    pub fn remove_backup_copies(&self) {
+        self.containers.remove_backup_copies();
+    }
+
+    /// Fails for a path that a backup cannot copy. Blocks for as long as its file server is unresponsive.
+    pub fn resolve_host_path(&self, path: &Path) -> Result<HostPath, VolumeError> {
+        self.containers.volumes().resolve_host_path(path)
+    }
+
+    /// Replaces the source of a bind mount with a tar archive. Returns where the old content is kept. Blocks.
+    pub fn replace_host_path(
+        &self,
+        path: &Path,
+        is_file: bool,
+        from: impl Read,
+    ) -> Result<Option<PathBuf>, VolumeError> {
+        self.containers.volumes().replace_host_path(path, is_file, from)
+    }
+
+    /// Lists an anonymous volume as restored until a container mounts it.
+    pub async fn mark_restored(&self, name: VolumeName) -> Result<(), VolumeError> {
+        let containers = self.containers.clone();
+        blocking(move || containers.volumes().mark_restored(&name)).await
     }
 
     pub fn reservation_monitor(&self) -> ReservationMonitor {

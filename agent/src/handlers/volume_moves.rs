@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture};
 use parking_lot::Mutex;
-use roster_agent_containers::linux::{VolumeError, VolumeMoves};
+use roster_agent_containers::linux::{PausedData, VolumeError, VolumeMoves};
 use roster_agent_image::{Archive, PeerChannel};
 use roster_model::id::{NodeId, Version, VolumeName};
 use roster_proto::wire::{self, volume_answer::Answer};
@@ -24,7 +24,7 @@ use roster_util::task::blocking;
 use tokio::sync::mpsc;
 
 use super::{
-    HostHandlers,
+    HostHandlers, volume_backups,
     volume_messages::{Answers, identified_volume, output, volume_name, volume_names},
     volume_snapshots,
 };
@@ -105,19 +105,26 @@ pub(super) async fn send(
     answers: Answers,
 ) -> Result<(), Failure> {
     let moves = host.runtime.volume_moves();
-    let (mut names, mut roots) = (Vec::new(), Vec::new());
+    let (mut data, mut roots, mut host_paths) = (PausedData::default(), Vec::new(), Vec::new());
     for place in &order.volumes {
         let ((name, identity), moves) = (identified_volume(place.clone())?, moves.clone());
-        names.push(name.clone());
+        data.volumes.push(name.clone());
         roots.push(blocking(move || moves.source(&name, identity)).await?);
+    }
+    for path in &order.host_paths {
+        host_paths.push(volume_backups::copied_path(&host.runtime, path.clone()).await?);
     }
     let (queue, incoming, driver) = connect(host, &order).await?;
     let (progress, is_final) = (Arc::new(Progress::default()), Arc::new(AtomicBool::new(false)));
     let limit =
         order.bits_per_second.map(|rate| RateLimit { rate, due: Instant::now(), lifted: Arc::clone(&is_final) });
     let outgoing = Outgoing { queue, limit };
-    let sender =
-        Arc::new(Mutex::new(Sender::new(roots, Box::new(outgoing), Box::new(incoming), Arc::clone(&progress))));
+    let mut sender = Sender::new(roots, Box::new(outgoing), Box::new(incoming), Arc::clone(&progress));
+    for (path, is_file) in host_paths {
+        data.host_paths.push(path.clone());
+        if is_file { sender.add_file(&path) } else { sender.add_directory(path) }
+    }
+    let sender = Arc::new(Mutex::new(sender));
     let cancel = Cancel(Arc::clone(&progress));
     let report = async |passes, paused: Duration, step: wire::PauseStep| {
         let paused_ms = u64::try_from(paused.as_millis()).unwrap_or(u64::MAX);
@@ -139,20 +146,20 @@ pub(super) async fn send(
                 let (Some(step), Some(snapshot)) = (volume_snapshots::pause_step(&chunk), order.snapshot) else {
                     break Pass::Live;
                 };
-                let (runtime, names, begun) = (Arc::clone(&host.runtime), names.clone(), pause.take());
+                let (runtime, data, begun) = (Arc::clone(&host.runtime), data.clone(), pause.take());
                 pause = Some(
-                    blocking(move || volume_snapshots::advance_pause(&runtime, &names, snapshot, begun, step)).await?,
+                    blocking(move || volume_snapshots::advance_pause(&runtime, &data, snapshot, begun, step)).await?,
                 );
                 report(done, Duration::ZERO, step).await;
             };
             if pass != Pass::Live && order.snapshot.is_none() {
-                await_no_writer(&moves, &names).await?;
+                await_no_writer(&moves, &data.volumes).await?;
                 is_final.store(true, Ordering::Relaxed);
             }
-            let (sender, runtime, names) = (Arc::clone(&sender), Arc::clone(&host.runtime), names.clone());
+            let (sender, runtime, data) = (Arc::clone(&sender), Arc::clone(&host.runtime), data.clone());
             let mut running = std::pin::pin!(blocking(move || match order.snapshot {
                 Some(snapshot) if pass != Pass::Live =>
-                    volume_snapshots::final_pass(&runtime, &mut sender.lock(), &names, snapshot, pause),
+                    volume_snapshots::final_pass(&runtime, &mut sender.lock(), &data, snapshot, pause),
                 _ => Ok(sender.lock().pass(pass).map(|_| Duration::ZERO)?),
             }));
             let paused = loop {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use roster_agent_containers::linux::{LinuxRuntime, PauseError, SnapshotPause};
-use roster_model::id::{Version, VolumeName};
+use roster_agent_containers::linux::{LinuxRuntime, PauseError, PausedData, SnapshotPause};
+use roster_model::id::Version;
 use roster_proto::wire::{self, volume_answer::Answer};
 use roster_sync::{Pass, Sender, SyncError};
 use roster_util::task::blocking;
@@ -34,14 +34,14 @@ pub(super) fn pause_step(chunk: &[u8]) -> Option<wire::PauseStep> {
 /// Begins or continues a pause, up to this step. Blocks.
 pub(super) fn advance_pause(
     runtime: &LinuxRuntime,
-    volumes: &[VolumeName],
+    data: &PausedData,
     order: wire::SnapshotOrder,
     pause: Option<SnapshotPause>,
     step: wire::PauseStep,
 ) -> Result<SnapshotPause, PauseError> {
     let pause = match pause {
         Some(pause) => pause,
-        None => runtime.prepare_pause(volumes.to_vec(), Duration::from_millis(order.max_pause_ms))?,
+        None => runtime.prepare_pause(data.clone(), Duration::from_millis(order.max_pause_ms))?,
     };
     if step == wire::PauseStep::Freeze { pause.freeze() } else { Ok(pause) }
 }
@@ -50,11 +50,11 @@ pub(super) fn advance_pause(
 pub(super) fn final_pass(
     runtime: &LinuxRuntime,
     sender: &mut Sender,
-    volumes: &[VolumeName],
+    data: &PausedData,
     order: wire::SnapshotOrder,
     pause: Option<SnapshotPause>,
 ) -> Result<Duration, Failure> {
-    let mut pause = Some(advance_pause(runtime, volumes, order, pause, wire::PauseStep::Freeze)?);
+    let mut pause = Some(advance_pause(runtime, data, order, pause, wire::PauseStep::Freeze)?);
     let mut paused = Ok(Duration::ZERO);
     let mut thaw = || {
         if let Some(result) = pause.take().map(SnapshotPause::end) {
@@ -67,7 +67,7 @@ pub(super) fn final_pass(
     // The pause's error comes first, because a pass also fails when a writer runs again too early.
     let paused = paused?;
     passed?;
-    for name in volumes {
+    for name in data.volumes.iter().filter(|_| order.epoch != 0) {
         runtime.volume_moves().record_snapshot(name, Version(order.epoch))?;
     }
     Ok(paused)

@@ -24,7 +24,7 @@ use tokio::{runtime::Handle, sync::Semaphore};
 use super::{
     HostHandlers,
     files::PART,
-    project_files,
+    project_files, volume_backups,
     volume_messages::{Answers, output, volume_name, volume_names, wanted_volume},
     volume_moves, volume_snapshots,
 };
@@ -58,6 +58,9 @@ async fn dispatch(host: &HostHandlers, request: Request, archive: Archive, answe
         Request::Send(order) => volume_moves::send(host, order, archive, answers).await,
         Request::Rename(order) => volume_moves::rename(host, order).await,
         Request::InspectContent(place) => volume_snapshots::inspect(runtime, place, answers).await,
+        Request::InspectPath(order) => volume_backups::inspect_path(runtime, order, answers).await,
+        Request::ReplacePath(order) => volume_backups::replace_path(runtime, order, archive, answers).await,
+        Request::HoldCopies(copies) => volume_backups::hold_copies(runtime, copies, archive, answers).await,
         Request::List(wire::VolumesHere { names, measure }) => {
             let found = runtime.volumes(volume_names(names)?, measure).await?;
             for volumes in found.chunks(VOLUMES_PER_PART) {
@@ -155,7 +158,11 @@ async fn import(
     };
     let (volume, handle) = (wanted_volume(order.volume.unwrap_or_default())?, Handle::current());
     let incoming = chunks::reader(move || handle.block_on(archive.next()).transpose());
-    if let Some(name) = runtime.import_volume(&volume, mode, layout, incoming).await? {
+    let old_content = runtime.import_volume(&volume, mode, layout, incoming).await?;
+    if order.is_restored_anonymous {
+        runtime.mark_restored(volume.name).await?;
+    }
+    if let Some(name) = old_content {
         // The caller may have disconnected.
         _ = answers.send(output(Answer::OldContent(name))).await;
     }

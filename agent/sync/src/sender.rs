@@ -6,7 +6,14 @@ mod index;
 pub(crate) mod pass;
 mod scan;
 
-use std::{fmt, io::ErrorKind, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use self::{
     connection::Connection,
@@ -24,6 +31,8 @@ use crate::{
 /// Sends passes over one connection.
 pub struct Sender {
     roots: Vec<PathBuf>,
+    /// By the number of a root: the only entry of it that is copied.
+    single_entries: BTreeMap<u64, PathBuf>,
     /// `None` after an error or the final pass.
     connection: Option<Connection>,
     /// `None` before the first pass.
@@ -41,7 +50,19 @@ impl Sender {
         progress: Arc<Progress>,
     ) -> Self {
         let connection = Some(Connection::new(outgoing, incoming, progress));
-        Self { roots, connection, index: None, hasher: Hasher(rand::random()), min_age: stamp::MIN_AGE }
+        let (single_entries, hasher) = (BTreeMap::new(), Hasher(rand::random()));
+        Self { roots, single_entries, connection, index: None, hasher, min_age: stamp::MIN_AGE }
+    }
+
+    /// Adds a root whose copy is a directory with only this file. Call it before the first pass.
+    pub fn add_file(&mut self, file: &Path) {
+        self.single_entries.insert(self.roots.len() as u64, file.file_name().unwrap_or_default().into());
+        self.roots.push(file.parent().unwrap_or(file).to_owned());
+    }
+
+    /// Adds a root. Call it before the first pass.
+    pub fn add_directory(&mut self, directory: PathBuf) {
+        self.roots.push(directory);
     }
 
     /// Returns once the receiver has verified the pass and synced it to disk, and after a final pass also has run its
@@ -72,7 +93,12 @@ impl Sender {
             Some(index) => index,
             None => self.index.insert(connection.open(self.roots.len(), &self.hasher)?),
         };
-        Scan::new(connection, index, self.hasher, pass).run(&self.roots, self.min_age, after_reading)
+        Scan::new(connection, index, self.hasher, pass).run(
+            &self.roots,
+            &self.single_entries,
+            self.min_age,
+            after_reading,
+        )
     }
 }
 

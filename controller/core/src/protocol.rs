@@ -158,6 +158,9 @@ pub const STACK_SNAPSHOTS: u32 = 9;
 /// and unknown data.
 pub const RECOVERY: u32 = 9;
 
+/// The version that added `Findings::restored` and `Findings::restored_directories`.
+pub const BACKUPS: u32 = 9;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {

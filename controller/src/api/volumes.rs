@@ -2,11 +2,13 @@
 
 mod adopt;
 pub(super) mod anonymous;
+mod backup;
 mod files;
 mod import_order;
 mod import_target;
 mod moves;
 mod project_files;
+mod restore;
 mod revision_data;
 mod snapshots;
 mod view;
@@ -59,6 +61,7 @@ pub(super) fn ignore_passwords(state: &ClusterState, stack: &mut StackSpec) {
 
 #[tonic::async_trait]
 impl Volumes for Api {
+    type BackupDataStream = ReplyStream<wire::BackupDataResponse>;
     type ExportStream = ReplyStream<wire::ExportVolumeResponse>;
     type ProjectFilesStream = ReplyStream<wire::ProjectFilesResponse>;
 
@@ -193,6 +196,14 @@ impl Volumes for Api {
 
     async fn revision_snapshots(&self, request: Request<wire::EarlierStack>) -> Reply<wire::RevisionSnapshotsResponse> {
         revision_data::find(self, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn stack_data(&self, request: Request<wire::StackDataRequest>) -> Reply<wire::DataItems> {
+        backup::list(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn backup_data(&self, request: Request<wire::BackupDataRequest>) -> Reply<Self::BackupDataStream> {
+        backup::stream(self, request.into_inner()).await
     }
 
     async fn export(&self, request: Request<wire::ExportVolumeRequest>) -> Reply<Self::ExportStream> {

@@ -2,6 +2,7 @@
 //! complete snapshot.
 
 mod attempt;
+mod backup;
 mod group;
 mod moment;
 mod schedule;
@@ -19,8 +20,11 @@ use roster_model::{collect::CollectBTree, id::VolumeName, report::CopyRole};
 use roster_proto::wire;
 use tokio::{sync::watch, time::sleep};
 
-pub(crate) use self::group::SnapshotRequest;
 use self::group::{Group, GroupFailure};
+pub(crate) use self::{
+    backup::{BackupRequest, BackupScope},
+    group::SnapshotRequest,
+};
 use super::{volume_copies, volume_transfer::Failure, whenever_leading};
 use crate::{
     cluster::{ChangeError, Cluster},

@@ -202,8 +202,6 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
     ("node demote", Say("use `rctl cluster demote {NAME}`")),
     ("promote", Say("use `rctl cluster promote {NAME}`")),
     ("demote", Say("use `rctl cluster demote {NAME}`")),
-    ("backup", Say("use `rctl cluster backup FILE`")),
-    ("restore", Say("use `rctl cluster restore FILE`")),
     ("use", Say("use `rctl context use {NAME}`")),
 ];
 

@@ -27,6 +27,8 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "history",
             "rollback",
             "rollout",
+            "backup",
+            "restore",
             "services",
             "scale",
             "restart",

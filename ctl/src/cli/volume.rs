@@ -147,7 +147,8 @@ Examples:
 
     /// Export a volume's files as a tar archive
     #[command(after_help = "\
-A volume whose files change is not exported consistently: export a snapshot of it instead.
+A volume that is in use is exported from a temporary snapshot, which freezes its writers briefly. If none can be taken, \
+rctl warns and exports the changing files. `rctl backup` saves all data of a stack.
 
 Examples:
   rctl volume export shop_data -o data.tar

@@ -95,6 +95,8 @@ fn changed_objects(command: &mut Command) -> Result<Option<wire::StackOwnersRequ
         Command::Rollback(args) if !args.dry_run => {
             request = owners::by_stack(&stack_or_current(args.stack.as_deref())?)
         }
+        // It freezes the stack's containers. A restore asks once it has read the archive.
+        Command::Backup(args) => request = owners::by_stack(&stack_or_current(args.stack.as_deref())?),
         // An image may have the name of a stack.
         Command::Run(args) if !args.build => {
             request.services.push(args.service.clone());

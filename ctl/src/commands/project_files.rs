@@ -97,6 +97,10 @@ impl ProjectFiles {
         Ok(this)
     }
 
+    pub(super) fn nodes_with_checkout(&self) -> impl Iterator<Item = &String> {
+        self.cluster.nodes.iter().flat_map(|nodes| &nodes.with_checkout)
+    }
+
     /// Call this once an apply has stopped the old replicas, which may have written after [`Self::decide`].
     pub(super) async fn warn_of_late_writes(&self) {
         if let Some(nodes) = &self.nodes {

@@ -25,13 +25,21 @@ use crate::{
 const UNKNOWN: &str = "stop and start services and containers";
 
 pub(super) async fn start(args: Start, options: &ConnectOptions) -> Result<Outcome, Error> {
-    let transport = roster_client::connected(options).await?;
     if args.attach || args.interactive {
-        return start_attached(args, &transport).await;
+        return start_attached(args, &roster_client::connected(options).await?).await;
     }
-    let request = wire::StartRequest { targets: args.targets, ..Default::default() };
+    start_targets(args.targets, args.waiting, options).await
+}
+
+pub(super) async fn start_targets(
+    targets: Vec<String>,
+    waiting: Waiting,
+    options: &ConnectOptions,
+) -> Result<Outcome, Error> {
+    let transport = roster_client::connected(options).await?;
+    let request = wire::StartRequest { targets, ..Default::default() };
     let started = Containers::new(transport.clone()).start(request).await.map_err(|status| unknown(status, UNKNOWN))?;
-    wait_until_up(&transport, started.into_inner(), args.waiting).await
+    wait_until_up(&transport, started.into_inner(), waiting).await
 }
 
 pub(super) async fn restart(args: Restart, options: &ConnectOptions) -> Result<Outcome, Error> {

@@ -5,6 +5,7 @@ pub(super) mod revert;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use roster_client::{ConnectOptions, Volumes, all};
 use roster_model::{
     collect::CollectBTree,
@@ -12,11 +13,11 @@ use roster_model::{
     report::{CopyRole, ServiceView, VolumeView},
     spec::FileSystem,
 };
-use roster_proto::wire;
+use roster_proto::wire::{self, backup_data_request::Subject};
 use roster_views::volume::VolumeDocument;
 
 use super::{
-    confirm_prune,
+    backup, confirm_prune,
     containers::files,
     now, ownership, print_listing, print_shaped, unknown,
     upload::{open, pieces},
@@ -25,7 +26,7 @@ use super::{
 use crate::{
     cli::{Confirm, CreateVolume, ExportVolume, ImportVolume, RemoveVolumes, SnapshotVolume, Volume},
     error::{Error, Outcome},
-    render::{notice, style::BUSY, table::clean, volumes},
+    render::{notice, table::clean, volumes},
 };
 
 pub(super) async fn run(args: Volume, connect_options: &ConnectOptions) -> Result<Outcome, Error> {
@@ -61,12 +62,7 @@ pub(super) async fn run(args: Volume, connect_options: &ConnectOptions) -> Resul
             }
         }
         Volume::Prune { all, sure } => prune(&mut client, all, &sure, connect_options).await?,
-        Volume::Export(ExportVolume { name, output, node }) => {
-            let output = files::output(output)?;
-            warn_of_running_users(&mut client, connect_options, &name).await?;
-            let stream = client.export(wire::ExportVolumeRequest { name, node }).await?.into_inner();
-            files::save(stream, |piece| piece.data, output).await?;
-        }
+        Volume::Export(args) => export(args, &mut client, connect_options).await?,
         Volume::Move(args) => return moves::run(args, &mut client).await,
         Volume::Snapshot(args) => snapshot(args, &mut client).await?,
         Volume::Revert(args) => return revert::run(args, &mut client, connect_options).await,
@@ -166,19 +162,37 @@ pub(super) async fn remove(client: &mut Volumes, names: Vec<String>, force: bool
     Ok(())
 }
 
-async fn warn_of_running_users(client: &mut Volumes, options: &ConnectOptions, name: &str) -> Result<(), Error> {
-    let users = listed(client, vec![name.to_owned()], false).await?.into_iter().flat_map(|volume| volume.services);
+/// A volume that a running service uses is exported from a temporary snapshot, if one can be taken.
+async fn export(args: ExportVolume, client: &mut Volumes, options: &ConnectOptions) -> Result<(), Error> {
+    let (ExportVolume { name, node, .. }, output) = (&args, files::output(args.output.clone())?);
+    let request = wire::ExportVolumeRequest { name: name.clone(), node: node.clone() };
+    if let Some(service) = running_user(client, options, name).await? {
+        let snapshot =
+            wire::BackupDataRequest { subject: Some(Subject::Volume(request.clone())), ..Default::default() };
+        match backup::begin(client, snapshot).await {
+            Ok((_, stream)) => {
+                let data = |piece: wire::BackupDataResponse| match piece.part {
+                    Some(wire::backup_data_response::Part::Data(data)) => data,
+                    _ => Bytes::new(),
+                };
+                return files::save(stream, data, output).await;
+            }
+            Err(error) => notice::warn(&format!(
+                "{service} uses {name}, and a running database may be exported in an inconsistent state, because no \
+                 snapshot could be taken: {error}"
+            )),
+        }
+    }
+    files::save(client.export(request).await?.into_inner(), |piece| piece.data, output).await
+}
+
+async fn running_user(client: &mut Volumes, options: &ConnectOptions, name: &str) -> Result<Option<ServiceId>, Error> {
+    let mut users = listed(client, vec![name.to_owned()], false).await?.into_iter().flat_map(|volume| volume.services);
     let control = roster_client::control(options).await?;
     let request = wire::ListServicesRequest { filter: None, containers: true };
     let services: Vec<ServiceView> = all(roster_client::services(&control, request).await?.services)?;
     let is_stopped = |id: &ServiceId| services.iter().any(|view| view.id == *id && view.wanted == 0 && view.converged);
-    for service in users.filter(|id| !is_stopped(id)) {
-        anstream::eprintln!(
-            "{BUSY}warning:{BUSY:#} {service} uses {name}: a running database may be exported in an inconsistent state; \
-             export a snapshot from `rctl volume snapshot {name}` instead"
-        );
-    }
-    Ok(())
+    Ok(users.find(|id| !is_stopped(id)))
 }
 
 async fn snapshot(
@@ -224,7 +238,7 @@ async fn import(args: ImportVolume, client: &mut Volumes) -> Result<(), Error> {
     VolumeName::new(name.as_str()).map_err(|error| Error::Usage(error.to_string()))?;
     let archive = open(&file).await?;
     let message = |part| wire::ImportVolumeRequest { part: Some(part) };
-    let header = message(Part::Header(wire::ImportVolumeHeader { name: name.clone(), node, force }));
+    let header = message(Part::Header(wire::ImportVolumeHeader { name: name.clone(), node, force, restore: None }));
     let (parts, failure) = pieces(archive, header, move |data| message(Part::Data(data)));
     let answer = match replace {
         true => client.replace(parts).await.map_err(|status| unknown(status, "replace volumes")),

@@ -140,6 +140,10 @@ impl<R: Read> TarReader<R> {
         Content(self)
     }
 
+    pub fn input(&self) -> &R {
+        &self.input
+    }
+
     /// Returns the input, so that data after the end of the archive can be read.
     pub fn into_inner(self) -> R {
         self.input

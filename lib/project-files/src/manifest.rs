@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::listing::{Entry, Record, Records, key};
 
-pub const FILE: &str = "sent.json";
+pub const FILE: &str = roster_model::spec::sent_files::STORED_MANIFEST;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Manifest {

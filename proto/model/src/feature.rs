@@ -14,6 +14,8 @@ pub enum Feature {
     Autoscale,
     /// Singletons that keep running without controllers.
     AvailableSingletons,
+    /// Temporary copies for backups, and copying and replacing the sources of bind mounts. No spec requires it.
+    Backups,
     /// Building images. No spec requires it.
     Builds,
     /// Updates that wait for a user after their canary replicas. Agents need no support.
@@ -97,9 +99,10 @@ pub enum Feature {
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 43] = [
         Self::Autoscale,
         Self::AvailableSingletons,
+        Self::Backups,
         Self::Builds,
         Self::Canary,
         Self::DefaultAppArmor,
@@ -147,6 +150,7 @@ impl Feature {
         match self {
             Self::Autoscale => "autoscale",
             Self::AvailableSingletons => "available_singletons",
+            Self::Backups => "backups",
             Self::Builds => "builds",
             Self::Canary => "canary",
             Self::DefaultAppArmor => "default_apparmor",

@@ -43,6 +43,8 @@ const VOLUME_RULE: &str = "use 1 to 220 letters, digits, '-', '_' or '.', beginn
 pub const SLOT_PLACEHOLDER: &str = "{{.Task.Slot}}";
 
 /// Names that Roster generates start with an underscore.
+const BACKUP_PREFIX: &str = "_.backup-";
+
 fn is_volume(name: &str) -> bool {
     let value = name.replacen(SLOT_PLACEHOLDER, "1", 1);
     (1..=220).contains(&name.len())
@@ -250,6 +252,15 @@ impl VolumeName {
     /// The name of the volume's snapshot, whose label is its epoch or comes from a user. Fails if that is invalid.
     pub fn snapshot(&self, label: &str) -> Result<Self, InvalidId> {
         Self::new(format!("{}.snapshot-{label}", self.stem_for_copies()))
+    }
+
+    /// The name of a backup's temporary copy. No named volume begins with an underscore, and no stack with a dot.
+    pub fn of_backup(label: &str) -> Self {
+        Self(format!("{BACKUP_PREFIX}{label}").into())
+    }
+
+    pub fn is_of_backup(&self) -> bool {
+        self.0.starts_with(BACKUP_PREFIX)
     }
 
     /// How the names of the volume's other directories begin. With a leading underscore, they would be pruned as anonymous.

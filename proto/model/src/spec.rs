@@ -58,7 +58,7 @@ pub use self::{
     schedule::{Overlap, Schedule},
     snapshots::SnapshotPolicy,
     storage::Storage,
-    volumes::{ANONYMOUS_VOLUME_WAIT, FileSystem, VolumeSpec, is_socket_name},
+    volumes::{ANONYMOUS_VOLUME_WAIT, FileSystem, RESTORED_LABEL, VolumeSpec, is_socket_name},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

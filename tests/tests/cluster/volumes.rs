@@ -122,7 +122,7 @@ fn data_stays_until_the_user_removes_it() {
     // Export the volume, then import it into a new one that the import creates.
     let archive = cluster.path("data.tar").to_string_lossy().into_owned();
     let exported = cluster.rctl(&["volume", "export", "shop_data", "-o", &archive]);
-    assert!(exported.code == 0 && exported.stderr.contains("warning: shop/db uses shop_data"), "{exported:?}");
+    assert!(exported.code == 0 && exported.stderr.is_empty(), "a snapshot needs no warning: {exported:?}");
     assert_eq!(cluster.ok(&["volume", "import", "copy", &archive]), "imported the files into copy on vm1\n");
     let copied = cluster.path("agent/volumes/copy/data/starts");
     assert_eq!(fs::read_to_string(copied).expect("imported"), "start\n".repeat(3));

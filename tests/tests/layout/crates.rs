@@ -14,6 +14,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("tls", "model proto"),
     ("discovery", "proto"),
     ("project-files", "model proto archive"),
+    ("backup", "model archive"),
     ("dockerfile", "model"),
     ("experiment", ""),
     ("compose", "model dockerfile"),
@@ -24,7 +25,8 @@ const LAYERS: &[(&str, &str)] = &[
     ("ui", "model proto compose views client"),
     (
         "rctl",
-        "model proto tls archive project-files dockerfile experiment compose experiment-file views client docker-api ui",
+        "model proto tls archive project-files backup dockerfile experiment compose experiment-file views client \
+         docker-api ui",
     ),
     ("load", "model experiment tls"),
     ("controller-core", "model"),
@@ -51,7 +53,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("queue", ""),
     (
         "fuzz",
-        "model archive dockerfile compose experiment-file docker-api rctl load controller-raft runtime shim sync \
+        "model archive backup dockerfile compose experiment-file docker-api rctl load controller-raft runtime shim sync \
          agent-image agent-containers agent",
     ),
 ];

@@ -185,6 +185,7 @@ impl Containers {
         let files = Files::new(&config.run_dir);
         let volumes = Volumes::open(&config.data_dir, &config.run_dir, config.node.clone())
             .map_err(failed("remove leftover temporary volume mounts".to_owned()))?;
+        volumes.remove_backup_copies(&trash);
         let logs = LogIndex::new(&config.data_dir, ["containers", "kept"].map(|name| config.data_dir.join(name)));
         let starts = Semaphore::new(START_CONCURRENCY);
         let containers = Self {
@@ -298,6 +299,10 @@ impl Containers {
     /// Blocks only briefly: the files are deleted in the background.
     pub(super) fn remove_volume(&self, name: &VolumeName) -> Result<(), VolumeError> {
         self.volumes.remove(name, &self.trash)
+    }
+
+    pub(super) fn remove_backup_copies(&self) {
+        self.volumes.remove_backup_copies(&self.trash);
     }
 
     fn lock(&self, task: &TaskId) -> Arc<tokio::sync::Mutex<()>> {

@@ -6,6 +6,7 @@
 //! DATA/volumes/NAME/initial  see [`written`]
 //! DATA/volumes/NAME/image    see [`renewal`]
 //! DATA/volumes/NAME/labels   see [`labels`]
+//! DATA/volumes/NAME/restored see [`labels`]
 //! DATA/volumes/NAME/snapshot see [`snapshots`]
 //! DATA/volumes/NAME/...      staging for the image's files and for archives: see [`fill`] and [`import`]
 //! RUN/volumes/N              temporary mounts, while a container is created or a volume's files are read
@@ -16,8 +17,10 @@
 //! is tmpfs, which would lose its files: it stays mounted on `data` until the volume is removed or the host reboots.
 
 mod archive;
+mod backup_copies;
 mod declared;
 mod fill;
+mod host_paths;
 mod import;
 mod kept;
 mod labels;
@@ -67,15 +70,17 @@ use self::{import::Imports, locks::Locks};
 use super::disk::{self, private_dir};
 use crate::RuntimeError;
 
-pub(super) use self::{
-    declared::{declared_paths, with_declared},
-    sources::without_absent_sockets,
-};
 pub use self::{
+    backup_copies::HeldCopies,
+    host_paths::HostPath,
     import::{ImportLayout, ImportMode},
     moves::VolumeMoves,
     sources::Source,
     written::WriteScanner,
+};
+pub(super) use self::{
+    declared::{declared_paths, with_declared},
+    sources::without_absent_sockets,
 };
 
 /// The file system type, in mount(8) and Compose, whose files exist only while it is mounted.
@@ -137,6 +142,8 @@ pub(super) struct Volumes {
     marking: Mutex<()>,
     /// In use during an export, so that a snapshot that expires meanwhile is neither overwritten nor deleted.
     exporting: Locks,
+    /// In use for the copies of a running backup.
+    held: Locks,
 }
 
 /// A volume as the controller specifies it.
@@ -197,6 +204,7 @@ impl Volumes {
             imports,
             marking: Mutex::default(),
             exporting: Locks::default(),
+            held: Locks::default(),
         })
     }
 
@@ -342,6 +350,10 @@ impl Volumes {
             self.settle(name)?;
         }
         self.imports.import_beside(name, mode, layout, from)
+    }
+
+    pub(super) fn mark_restored(&self, name: &VolumeName) -> Result<(), VolumeError> {
+        labels::mark_restored(&self.home(name)).map_err(failed(format!("label volume {name}")))
     }
 
     /// Whether an import into the volume is waiting or running. A cancelled one counts until its thread has ended.

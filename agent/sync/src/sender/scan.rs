@@ -1,6 +1,7 @@
 //! One pass over the roots: lists every entry, and sends what differs from the index.
 
 use std::{
+    collections::BTreeMap,
     ops::Range,
     path::{Path, PathBuf},
     rc::Rc,
@@ -62,11 +63,12 @@ impl<'a> Scan<'a> {
     pub(super) fn run(
         mut self,
         roots: &[PathBuf],
+        single_entries: &BTreeMap<u64, PathBuf>,
         min_age: Duration,
         after_reading: impl FnOnce() -> Result<()>,
     ) -> Result<PassReport> {
         for (number, path) in (0..).zip(roots) {
-            self.root(number, &Node::root(path)?, min_age)?;
+            self.root(number, &Node::root(path)?, single_entries.get(&number), min_age)?;
         }
         after_reading()?;
         self.connection.end(End { is_final: self.pass != Pass::Live, digest: self.listing.digest() })?;
@@ -74,7 +76,7 @@ impl<'a> Scan<'a> {
         Ok(self.report)
     }
 
-    fn root(&mut self, number: u64, top: &Node, min_age: Duration) -> Result<()> {
+    fn root(&mut self, number: u64, top: &Node, single_entry: Option<&PathBuf>, min_age: Duration) -> Result<()> {
         // No pass follows the final one, so settling would only prolong it.
         let settler = if self.pass == Pass::Live { Settler::new(top, min_age)? } else { None };
         let mut root = Root { settler, hard_links: HardLinks::default(), walk: Walk::default() };
@@ -89,7 +91,10 @@ impl<'a> Scan<'a> {
             let request = message::Directory { root: number, path: encode_path(&path), attributes };
             self.connection.send(Request::Directory(request), &node.path)?;
             let directory = Directory { node, path: path.into(), key };
-            directory.node.for_each_entry(|name| self.entry(&mut root, &directory, name))?;
+            match single_entry.filter(|_| directory.path.as_os_str().is_empty()) {
+                Some(name) => self.entry(&mut root, &directory, name)?,
+                None => directory.node.for_each_entry(|name| self.entry(&mut root, &directory, name))?,
+            }
             self.listing.add(&key, &stat);
         }
         Ok(())

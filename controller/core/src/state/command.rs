@@ -494,6 +494,12 @@ pub struct Findings {
     /// Whether the node belongs in the volume's `unknown_on`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unknown_data: Vec<(NodeId, VolumeName, bool)>,
+    /// Volumes that a restore has created for these nodes. The replica of an anonymous one then runs there.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub restored: BTreeMap<VolumeName, NodeId>,
+    /// The sources of a stack's bind mounts that a restore has put on these nodes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub restored_directories: Vec<(StackName, PathBuf, NodeId)>,
     /// Entries of [`super::Abandoned`] whose directories have been renamed.
     pub renamed: BTreeSet<(NodeId, VolumeName, Version)>,
     /// Generations in the nodes' ledgers that come from changes which this state lacks.

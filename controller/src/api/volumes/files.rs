@@ -7,9 +7,12 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use roster_controller_core::state::{
-    ClusterState,
-    command::{Command, Refusal},
+use roster_controller_core::{
+    protocol::BACKUPS,
+    state::{
+        ClusterState,
+        command::{Command, Refusal},
+    },
 };
 use roster_model::{
     collect::CollectBTree,
@@ -26,7 +29,7 @@ use tonic::{Status, Streaming};
 use super::{
     import_order,
     import_target::{self, Target},
-    on_nodes,
+    on_nodes, restore,
 };
 use crate::{
     api::{
@@ -128,6 +131,16 @@ pub(super) async fn import(
     let Some(Sent::Header(header)) = archive.message().await?.and_then(|first| first.part) else {
         return Err(Status::invalid_argument("the first message must name the volume"));
     };
+    if let Some(options) = &header.restore {
+        all_know(&cluster.read(), BACKUPS, "cannot restore stacks")?;
+        if mode != Mode::Replace {
+            return Err(Status::invalid_argument("only Replace restores data"));
+        }
+        if let Some(direct) = restore::prepare(cluster, requester, &header, options).await? {
+            let old_content = upload(broker, &direct.node, direct.order.clone(), archive).await?;
+            return direct.complete(cluster, broker, old_content).await;
+        }
+    }
     let name = VolumeName::new(header.name).map_err(invalid_id)?;
     let lock = import_lock(&name).lock_owned().await;
     let state = cluster.read();
@@ -143,7 +156,7 @@ pub(super) async fn import(
     let is_first = is_first_data(&state, broker, &name, &node).await?;
     let creates = !state.volumes.contains_key(&name);
     // After a typo, the service would start again without the restored files.
-    if mode == Mode::Replace && creates && is_first {
+    if mode == Mode::Replace && creates && is_first && header.restore.is_none() {
         return Err(refused(Refusal::NoSuchVolume(name)));
     }
     let (succeeded, outcome) = oneshot::channel::<()>();
@@ -160,7 +173,7 @@ pub(super) async fn import(
             drop(lock);
         }
     });
-    let imported = match record(cluster, requester, &name, &node).await {
+    let imported = match record(cluster, requester, &name, &node, header.restore.as_ref()).await {
         Ok(()) => send(cluster, broker, &name, &node, mode, archive).await,
         Err(error) => Err(error),
     };
@@ -235,8 +248,17 @@ async fn undo(
     Ok(())
 }
 
-async fn record(cluster: &Cluster, requester: &Requester, name: &VolumeName, node: &NodeId) -> Result<(), Status> {
+async fn record(
+    cluster: &Cluster,
+    requester: &Requester,
+    name: &VolumeName,
+    node: &NodeId,
+    restored: Option<&wire::RestoreOptions>,
+) -> Result<(), Status> {
     if !name.is_of_replica() {
+        if let Some(options) = restored {
+            restore::create_volume(cluster, requester, name, node, options).await?;
+        }
         let state = cluster.read();
         if !state.volumes.contains_key(name) {
             let spec = VolumeSpec::default();
@@ -257,10 +279,18 @@ async fn send(
     name: &VolumeName,
     node: &NodeId,
     mode: Mode,
+    archive: Streaming<wire::ImportVolumeRequest>,
+) -> Result<Option<String>, Status> {
+    upload(broker, node, import_order::for_agent(&cluster.read(), name, node, mode)?, archive).await
+}
+
+async fn upload(
+    broker: &Arc<Broker>,
+    node: &NodeId,
+    order: Asked,
     mut archive: Streaming<wire::ImportVolumeRequest>,
 ) -> Result<Option<String>, Status> {
-    let asked = request(import_order::for_agent(&cluster.read(), name, node, mode)?);
-    let (mut answer, upload) = broker.ask_with_upload(node, asked).await?;
+    let (mut answer, upload) = broker.ask_with_upload(node, request(order)).await?;
     let sent = async {
         while let Some(message) = archive.message().await? {
             let Some(Sent::Data(mut data)) = message.part else {

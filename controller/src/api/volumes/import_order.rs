@@ -26,7 +26,8 @@ pub(super) fn for_agent(state: &ClusterState, name: &VolumeName, node: &NodeId, 
         }
         (_, mounted_by) if has_modes => {
             let (mode, layout) = (mode.into(), layout(state, name).into());
-            return Ok(Request::ImportOrder(wire::ImportOrder { volume: Some(volume), mode, mounted_by, layout }));
+            let order = wire::ImportOrder { volume: Some(volume), mode, mounted_by, layout, ..Default::default() };
+            return Ok(Request::ImportOrder(order));
         }
         (Mode::Replace, None) => format!("the agent of node {node} cannot replace volumes: upgrade it first"),
         (Mode::Add, Some(user)) => format!(

@@ -1,12 +1,19 @@
 //! Checks requests for snapshots, which the leader's [`Snapshots`](crate::leader::snapshots) takes.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use roster_controller_core::{
     protocol::SNAPSHOTS,
-    state::{ClusterState, CopyReason, command::Refusal},
+    state::{
+        ClusterState, CopyReason,
+        command::{Command, Refusal},
+    },
 };
 use roster_model::{
+    collect::CollectBTree,
     id::{StackName, VolumeName},
     spec::SnapshotPolicy,
 };
@@ -49,8 +56,34 @@ pub(super) async fn take(api: &Api, request: wire::SnapshotRequest) -> Result<wi
             }
         }
     };
+    if let Some(label) = &request.label {
+        let copies = leftovers(&state, &Vec::from_iter(volumes.keys()), label)?;
+        if !copies.is_empty() {
+            api.cluster.change(Command::DiscardCopies { copies, expired: false }).await?;
+        }
+    }
     let request = SnapshotRequest { volumes, reason, label: request.label, revision };
     api.snapshots.take(&request).await.map_err(|failure| Status::failed_precondition(failure.to_string()))
+}
+
+/// The anonymous volumes' parts of a snapshot with this label whose other parts the user has removed. They would keep the
+/// label from being used again, although the user never named them. Fails if parts of other named volumes are left too.
+fn leftovers(state: &ClusterState, requested: &[&VolumeName], label: &str) -> Result<BTreeSet<VolumeName>, Status> {
+    let mut parts = Vec::from_iter(state.volume_copies.values());
+    parts.retain(|copy| {
+        copy.reason == CopyReason::Manual
+            && copy.is_restorable()
+            && copy.of.snapshot(label).is_ok_and(|name| name == copy.name)
+            && requested.iter().any(|name| copy.group.contains(*name))
+    });
+    let names = parts.iter().map(|copy| copy.name.clone()).collect_set();
+    if parts.iter().all(|copy| copy.of.is_of_replica() && !requested.contains(&&copy.of)) {
+        return Ok(names);
+    }
+    let names = Vec::from_iter(names.iter().map(VolumeName::as_str)).join(" ");
+    Err(Status::failed_precondition(format!(
+        "a snapshot named {label} already exists: choose another name, or remove it with `rctl volume rm {names}`"
+    )))
 }
 
 fn existing_volume(state: &ClusterState, name: &str) -> Result<VolumeName, Status> {

@@ -78,7 +78,7 @@ pub(super) async fn take(
 }
 
 /// Returns the milliseconds for which each transfer's writers were frozen.
-async fn copy(mut transfers: Vec<Transfer>) -> Result<Vec<u64>, Failure> {
+pub(super) async fn copy(mut transfers: Vec<Transfer>) -> Result<Vec<u64>, Failure> {
     // All pass again until the slowest is ready, or a small volume would gather changes meanwhile.
     loop {
         let passes: Vec<_> = transfers.iter_mut().map(|transfer| transfer.live_pass(drop)).collect();

@@ -74,7 +74,7 @@ pub(super) async fn adopt(client: &mut Volumes, names: &[String], node: &str) ->
 }
 
 /// Names the completed jobs of the volumes' stacks, because the volumes' new data may lack their migrations.
-pub(super) async fn note_completed_jobs(
+pub(in crate::commands) async fn note_completed_jobs(
     client: &mut Volumes,
     options: &ConnectOptions,
     volumes: Vec<String>,

@@ -19,6 +19,12 @@ pub const ENTRY: &str = "content";
 /// The start of the images' names. They need a name, because only named images are replicated.
 pub const NAME_PREFIX: &str = "roster-files:";
 
+/// The file beside [`STORED_ENTRY`] that records what was sent.
+pub const STORED_MANIFEST: &str = "sent.json";
+
+/// The content of [`STORED_MANIFEST`] if no file was sent.
+pub const EMPTY_MANIFEST: &str = r#"{"files":{},"images":{}}"#;
+
 /// The label of a volume that is a stored directory. It has the source, relative to the project directory.
 pub const SOURCE_LABEL: &str = "roster.source";
 /// The path of a stored directory in its volume. The agent keeps its records next to it.

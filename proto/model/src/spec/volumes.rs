@@ -14,6 +14,9 @@ use crate::id::{Slot, VolumeName};
 /// How long a replica waits for a Down node that has the data of its anonymous volumes.
 pub const ANONYMOUS_VOLUME_WAIT: Duration = Duration::from_secs(300);
 
+/// The label that a node reports for an anonymous volume from its restore until a container first mounts it.
+pub const RESTORED_LABEL: &str = "roster.restored";
+
 /// Network and cluster file systems, whose data every node can reach. Any other type counts as node-local.
 const REMOTE: [&str; 13] = [
     "9p",

@@ -6,6 +6,7 @@
 use std::{
     collections::HashMap,
     fs, io,
+    path::PathBuf,
     sync::{
         Arc,
         mpsc::{self, RecvTimeoutError},
@@ -34,7 +35,7 @@ const PREPARED_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
 pub enum PauseError {
-    #[error("copying the last changes took over {}; raise `max_pause` in `x-snapshots`, or the --max-pause of a manual snapshot", HumanDuration(*.0))]
+    #[error("copying the last changes took over {}; raise `max_pause` in `x-snapshots`, or the --max-pause of a manual snapshot or a backup", HumanDuration(*.0))]
     TooLong(Duration),
     #[error("a container is starting with the volume, or an import into it is running")]
     Busy,
@@ -50,6 +51,14 @@ pub enum PauseError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Runtime(#[from] RuntimeError),
+}
+
+/// What a pause keeps from changing.
+#[derive(Clone, Debug, Default)]
+pub struct PausedData {
+    pub volumes: Vec<VolumeName>,
+    /// The sources of bind mounts, which only a backup copies.
+    pub host_paths: Vec<PathBuf>,
 }
 
 /// One lock for each container, which its probes share and a pause holds exclusively.
@@ -109,33 +118,38 @@ impl Containers {
     /// Returns once no container can start with the volumes, and no probe of their writers runs. Blocks.
     pub(in crate::linux) fn prepare_pause(
         self: Arc<Self>,
-        volumes: Vec<VolumeName>,
+        data: PausedData,
         limit: Duration,
     ) -> Result<SnapshotPause, PauseError> {
         let ((completed, steps), (orders, ordered)) = (mpsc::channel(), mpsc::channel());
         let thread = thread::Builder::new().name("snapshot".to_owned()).spawn(move || {
             let pause = || {
-                let writers = self.writers(&volumes)?;
+                let writers = self.writers(&data)?;
                 // A frozen probe would time out, and count as failed.
                 let locks: Vec<_> = writers.iter().map(|task| self.pause_locks.get(task)).collect();
                 let _guards: Vec<_> = locks.iter().map(|lock| lock.blocking_write()).collect();
                 if completed.send(()).is_err() || ordered.recv_timeout(PREPARED_TIMEOUT).is_err() {
                     return Err(PauseError::NotFrozen);
                 }
-                self.while_frozen(&writers, limit, |time_left| {
+                let paused = self.while_frozen(&writers, limit, |time_left| {
                     completed.send(()).is_ok() && ordered.recv_timeout(time_left) != Err(RecvTimeoutError::Timeout)
-                })
+                })?;
+                // Nothing keeps a container from starting with a bind mount.
+                if !data.host_paths.is_empty() && self.writers(&data)?.iter().any(|task| !writers.contains(task)) {
+                    return Err(PauseError::Busy);
+                }
+                Ok(paused)
             };
-            self.volumes.without_new_writers(&volumes, pause).ok_or(PauseError::Busy)?
+            self.volumes.without_new_writers(&data.volumes, pause).ok_or(PauseError::Busy)?
         })?;
         SnapshotPause { orders, steps, is_frozen: false, thread }.await_step()
     }
 
-    fn writers(&self, volumes: &[VolumeName]) -> Result<Vec<TaskId>, PauseError> {
+    fn writers(&self, data: &PausedData) -> Result<Vec<TaskId>, PauseError> {
         let mut writers = Vec::new();
         for entry in fs::read_dir(self.config.run_dir.join("tasks"))? {
             if let Ok(task) = TaskId::new(entry?.file_name().to_string_lossy().into_owned())
-                && self.volumes.are_writable_by(volumes, &self.cgroup(&task)?.processes()?)?
+                && self.volumes.are_writable_by(&data.volumes, &data.host_paths, &self.cgroup(&task)?.processes()?)?
             {
                 writers.push(task);
             }

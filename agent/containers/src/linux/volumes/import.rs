@@ -42,7 +42,7 @@ use crate::linux::{
 };
 
 const STAGING: &str = "import";
-const FILES: &str = "files";
+pub(super) const FILES: &str = "files";
 const DIRECTORIES: &str = "directories";
 const COMMITTED: &str = "committed";
 
@@ -260,7 +260,7 @@ fn complete(home: &Path) -> Result<(), VolumeError> {
 }
 
 /// Creates a private staging directory and returns it with its `files`. A container may replace either by a symlink.
-fn create_staging(parent: &File, name: &str) -> io::Result<(File, File)> {
+pub(super) fn create_staging(parent: &File, name: &str) -> io::Result<(File, File)> {
     let create = |parent: &File, name: &str, mode: Mode| -> io::Result<File> {
         mkdirat(parent, name, mode)?;
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;

@@ -27,6 +27,7 @@ impl Volumes {
             let entry = entry.map_err(failed(step()))?;
             // Ignore names that are not valid volume names.
             let name = entry.file_name().into_string().ok().and_then(|name| VolumeName::new(name).ok());
+            let name = name.filter(|name| !name.is_of_backup());
             let Some(name) = name.filter(|name| names.is_empty() || names.contains(name)) else { continue };
             let path = entry.path().join("data");
             // Skip an import that has not finished yet.

@@ -37,6 +37,12 @@ pub(super) fn container_with(directory: &Path) -> io::Result<Option<u32>> {
     find_process(directory, all_processes()?, |mount| !own.contains(mount))
 }
 
+/// Like [`container_with`], for writable mounts.
+pub(super) fn container_writing_to(path: &Path) -> io::Result<Option<u32>> {
+    let own: Vec<Entry> = parse(&fs::read("/proc/self/mountinfo")?).collect();
+    find_process(path, all_processes()?, |mount| mount.is_writable && !own.contains(mount))
+}
+
 /// Whether one of the processes has a writable mount of `directory`, or of something inside it.
 pub(super) fn is_writable_by(directory: &Path, processes: &[i32]) -> io::Result<bool> {
     let processes = processes.iter().map(|pid| pid.unsigned_abs()).collect();

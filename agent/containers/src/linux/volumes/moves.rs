@@ -92,6 +92,9 @@ impl VolumeMoves {
         let locks: Vec<_> = copies.iter().map(|name| self.0.imports.running.of(name)).collect();
         let _guards: Vec<_> = locks.iter().map(|lock| lock.lock()).collect();
         for name in copies {
+            if name.is_of_backup() && !self.0.held.is_in_use(name) {
+                return Err(SyncError::Cancelled);
+            }
             let created = private_dir(&self.0.home(name)).and_then(|()| fs::create_dir_all(self.data(name)));
             created.map_err(|error| SyncError::Io { action: "create", path: self.data(name), error })?;
         }

@@ -3,7 +3,7 @@
 //! A volume's file `snapshot` has the epoch of its last snapshot. If a later one exists, the disk has been reverted.
 //! A snapshot's file `inventory` has its number of entries and bytes, as a JSON array.
 
-use std::{fs, io, thread, time::Duration};
+use std::{fs, io, path::PathBuf, thread, time::Duration};
 
 use roster_model::id::{Version, VolumeName};
 use roster_util::atomic::{self, Durability};
@@ -86,9 +86,14 @@ impl Volumes {
         None
     }
 
-    pub(in crate::linux) fn are_writable_by(&self, names: &[VolumeName], processes: &[i32]) -> io::Result<bool> {
-        for name in names {
-            if mounts_of::is_writable_by(&self.home(name).join("data"), processes)? {
+    pub(in crate::linux) fn are_writable_by(
+        &self,
+        names: &[VolumeName],
+        host_paths: &[PathBuf],
+        processes: &[i32],
+    ) -> io::Result<bool> {
+        for path in names.iter().map(|name| self.home(name).join("data")).chain(host_paths.iter().cloned()) {
+            if mounts_of::is_writable_by(&path, processes)? {
                 return Ok(true);
             }
         }

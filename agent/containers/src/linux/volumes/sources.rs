@@ -92,6 +92,14 @@ impl Volumes {
         }
     }
 
+    /// Records that no other node has the source's data, so that an apply prefers it to their files at the same path.
+    pub(super) fn record_restored(&self, source: &Path) -> io::Result<()> {
+        private_dir(&self.sources)?;
+        File::create(self.record_of(source))?;
+        File::create(self.writable_record(source))?;
+        File::open(&self.sources)?.sync_all()
+    }
+
     fn writable_record(&self, source: &Path) -> PathBuf {
         self.record_of(source).with_extension("writable")
     }

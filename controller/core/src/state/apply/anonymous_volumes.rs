@@ -25,6 +25,19 @@ impl Edit<'_> {
         }
     }
 
+    /// Applies one entry of `Findings::restored`.
+    pub(super) fn note_restored_anonymous(&mut self, name: &VolumeName, node: &NodeId) {
+        let service = name.possible_owners().find_map(|id| self.state.services.get(&id)).cloned();
+        let Some(service) = service.filter(|_| self.state.nodes.contains_key(node)) else { return };
+        if !service.has_anonymous_volumes() {
+            self.put_service(Service { has_image_volumes: true, ..Service::clone(&service) });
+        }
+        self.note_anonymous_volume(node, name, Some(true));
+        if self.state.anonymous_volume(name).is_some_and(|volume| volume.node != Some(node)) {
+            self.set_last_node(name, node);
+        }
+    }
+
     pub(super) fn switch_anonymous_volume(&mut self, name: &VolumeName, [from, to]: [&NodeId; 2], epoch: Version) {
         self.change_anonymous_volume(name, |record| {
             let is_written = record.nodes.remove(from).unwrap_or(true);

@@ -53,6 +53,12 @@ impl Edit<'_> {
         for (node, name, is_written) in &found.written {
             self.note_anonymous_volume(node, name, *is_written);
         }
+        for (name, node) in &found.restored {
+            if name.is_of_replica() { self.note_restored_anonymous(name, node) } else { self.note_restored(name, true) }
+        }
+        for (stack, path, node) in &found.restored_directories {
+            self.note_restored_directory(stack, path, node);
+        }
         for (name, epoch, is_as_sent) in &found.as_sent {
             if let Some(volume) = self.state.volumes.get(name)
                 && volume.epoch == Some(*epoch)

@@ -1,10 +1,10 @@
-//! Releases a revert's replicas from the data that stays on their lost node. Nothing is deleted there.
+//! Releases the replicas of a revert or a restore from the data that stays on their lost node. Nothing is deleted there.
 
 use std::path::Path;
 
 use roster_model::{
     event::Action,
-    id::{ServiceId, VolumeName},
+    id::{NodeId, ServiceId, StackName, VolumeName},
     report::CopyRole,
 };
 
@@ -43,27 +43,46 @@ impl Edit<'_> {
         self.emit_for_volume(Action::Lost, name, format!("volume {name} continues without its data on {}", moved.from));
     }
 
+    /// Applies one entry of `Findings::restored_directories`.
+    pub(super) fn note_restored_directory(&mut self, stack: &StackName, path: &Path, node: &NodeId) {
+        let before = self.state.clone();
+        let is_lost = |holder: &&NodeId| !before.node_is_ready(holder) && before.is_accounted_for(holder);
+        for service in before.services.values().filter(|service| service.id.stack == *stack) {
+            for source in service.spec.task.sources().filter(|source| source.starts_with(path)) {
+                if let Some(lost) = before.holder_of(service, None, source).filter(is_lost) {
+                    self.relocate_directory(&service.id, source, [lost, node]);
+                }
+            }
+        }
+    }
+
     fn leave_directory(&mut self, id: &ServiceId, source: &Path, moved: &VolumeMove) {
+        if self.state.services.contains_key(id) {
+            self.relocate_directory(id, source, [&moved.from, &moved.to]);
+            self.emit_volume(Action::Lost, Some(&id.stack), || {
+                format!("{id} continues without the files in {} on {}", source.display(), moved.from)
+            });
+        }
+    }
+
+    fn relocate_directory(&mut self, id: &ServiceId, source: &Path, [from, to]: [&NodeId; 2]) {
         let Some(service) = self.state.services.get(id).cloned() else { return };
         let mut next = Service::clone(&service);
         next.relocations.retain(|known, _| service.spec.task.sources().any(|mounted| mounted == known));
         let relocation = next.relocations.entry(source.to_owned()).or_default();
-        relocation.nodes.remove(&moved.from);
-        relocation.nodes.insert(moved.to.clone());
+        relocation.nodes.remove(from);
+        relocation.nodes.insert(to.clone());
         relocation.supersedes.retain(|task| self.state.tasks.contains_key(task));
         for slot in self.state.slots_of(id) {
-            if self.state.holder_of(&service, Some(slot), source) == Some(&moved.from) {
+            if self.state.holder_of(&service, Some(slot), source) == Some(from) {
                 let placed = self.state.tasks_in(id, slot).filter(|task| task.node.is_some());
                 relocation.supersedes.extend(placed.map(|task| task.id.clone()));
             }
         }
         if service.spec.owned_sources().any(|owned| owned == source) {
-            let (holder, nodes) = (Some(moved.to.clone()), [moved.to.clone()].into());
+            let (holder, nodes) = (Some(to.clone()), [to.clone()].into());
             next.directories.insert(source.to_owned(), Directory { holder, presence: Presence::Nothing, nodes });
         }
         self.put_service(next);
-        self.emit_volume(Action::Lost, Some(&id.stack), || {
-            format!("{id} continues without the files in {} on {}", source.display(), moved.from)
-        });
     }
 }

@@ -14,7 +14,7 @@ use nix::{
     sys::stat::{Mode, mkdirat},
 };
 use roster_archive::{exact::Staged, fd};
-use roster_model::spec::sent_files::STORED_ENTRY;
+use roster_model::spec::sent_files::{EMPTY_MANIFEST, STORED_ENTRY};
 use roster_project_files::stored::{INCOMING, MANIFEST};
 
 use super::{FILES, ImportMode};
@@ -22,8 +22,6 @@ use crate::linux::volumes::replace;
 
 /// The archive's root directory in the staging directory, while another one takes its place.
 const ORIGINAL: &str = "original";
-/// No imported file was sent. Without a manifest, the volume's exports would look like plain archives.
-const EMPTY_MANIFEST: &str = r#"{"files":{},"images":{}}"#;
 
 /// The layout of the volume that is imported into.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +60,7 @@ pub(super) fn convert(
             mkdirat(staging, FILES, Mode::from_bits_truncate(0o755))?;
             let outer = fd::open_dir_at(staging, FILES.as_ref())?;
             renameat(staging, ORIGINAL, &outer, STORED_ENTRY)?;
+            // Without a manifest, the volume's exports would look like plain archives.
             if *mode == ImportMode::Replace || !volume.join(MANIFEST).exists() {
                 File::create_new(fd::proc_path(&outer).join(MANIFEST))?.write_all(EMPTY_MANIFEST.as_bytes())?;
             }

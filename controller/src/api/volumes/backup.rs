@@ -1,0 +1,51 @@
+//! Checks requests for backups, which the leader's [`Snapshots`](crate::leader::snapshots) copies, and streams them.
+
+use std::{sync::Arc, time::Duration};
+
+use roster_controller_core::protocol::BACKUPS;
+use roster_model::{
+    id::{StackName, VolumeName},
+    spec::SnapshotPolicy,
+};
+use roster_proto::wire::{self, backup_data_request::Subject};
+use tonic::Status;
+
+use super::files;
+use crate::{
+    api::{Api, Reply, ReplyStream, version_gate::all_know},
+    leader::snapshots::{BackupRequest, BackupScope},
+    stack_data,
+    status::invalid_id,
+};
+
+pub(super) async fn list(api: &Api, request: wire::StackDataRequest) -> Result<wire::DataItems, Status> {
+    let (state, stack) = (api.cluster.read(), StackName::new(request.stack).map_err(invalid_id)?);
+    all_know(&state, BACKUPS, "cannot back up and restore stacks")?;
+    let items = stack_data::list(&api.broker, &state, &stack).await?;
+    Ok(wire::DataItems { items, ..Default::default() })
+}
+
+pub(super) async fn stream(
+    api: &Api,
+    request: wire::BackupDataRequest,
+) -> Reply<ReplyStream<wire::BackupDataResponse>> {
+    let scope = match request.subject {
+        Some(Subject::Stack(stack)) => {
+            BackupScope::Stack { name: StackName::new(stack).map_err(invalid_id)?, excluded: request.excluded }
+        }
+        Some(Subject::Volume(wire::ExportVolumeRequest { name, node })) => {
+            let name = VolumeName::new(name).map_err(invalid_id)?;
+            let node = files::source(&api.cluster.read(), &api.broker, &name, node.as_deref()).await?;
+            BackupScope::Volume { name, node }
+        }
+        None => return Err(Status::invalid_argument("name a stack or a volume")),
+    };
+    let max_pause = request.max_pause_ms.map(Duration::from_millis);
+    if let Some(max_pause) = max_pause {
+        SnapshotPolicy::check_max_pause(max_pause).map_err(Status::invalid_argument)?;
+    }
+    let (snapshots, request) = (Arc::clone(&api.snapshots), BackupRequest { scope, max_pause });
+    Ok(api.stream(async move |replies| {
+        snapshots.back_up(&request, &replies).await.map_err(|failure| Status::failed_precondition(failure.to_string()))
+    }))
+}

@@ -1,0 +1,243 @@
+//! Copies a stack's data at one moment, and streams the copies.
+//!
+//! One transfer has all items of a node, because one container may write to volumes and bind mounts, and can be in only
+//! one pause. The copies are not in the state: a node keeps them only while this leader holds a request open.
+
+use std::{collections::BTreeMap, path::Path, time::Duration};
+
+use futures::future::try_join_all;
+use roster_controller_core::state::ClusterState;
+use roster_model::{
+    assignment::VolumeIdentity,
+    collect::CollectBTree,
+    feature::Feature,
+    id::{NodeId, StackName, Version, VolumeName},
+    spec::SnapshotPolicy,
+};
+use roster_proto::wire::{self, backup_data_response::Part as Sent, volume_answer::Answer, volume_request::Request};
+use tokio::{sync::mpsc, time::sleep};
+use tonic::Status;
+
+use super::{ATTEMPTS, RETRY_DELAY, Snapshots, moment};
+use crate::{
+    dispatch::broker::{self, Part, Upload},
+    leader::volume_transfer::{self, Failure, Transfer},
+    stack_data, survey,
+};
+
+/// How many other nodes are tried if a node has no space for the copies of its own data.
+const MAX_OTHER_NODES: usize = 3;
+/// The copies need a mark, so that an export fails if one is missing. Its epoch means nothing.
+const COPY_IDENTITY: VolumeIdentity = VolumeIdentity { epoch: Version(1), filled: true, abandoned_before: None };
+
+type Replies = mpsc::Sender<Result<wire::BackupDataResponse, Status>>;
+
+#[derive(Debug)]
+pub(crate) struct BackupRequest {
+    pub scope: BackupScope,
+    /// Replaces that of the volumes' policies.
+    pub max_pause: Option<Duration>,
+}
+
+#[derive(Debug)]
+pub(crate) enum BackupScope {
+    Stack { name: StackName, excluded: Vec<wire::DataLocation> },
+    Volume { name: VolumeName, node: NodeId },
+}
+
+/// The copies of one node's items, on the node that stores them. Dropping this removes them.
+struct Copies {
+    items: Vec<(wire::DataItem, VolumeName)>,
+    hold: broker::Answer,
+    release: Upload,
+}
+
+impl Snapshots {
+    /// Dropping the future cancels the backup.
+    pub(crate) async fn back_up(&self, request: &BackupRequest, replies: &Replies) -> Result<(), Failure> {
+        let mut attempts_left = ATTEMPTS;
+        let (all_copies, paused_ms) = loop {
+            attempts_left -= 1;
+            match self.copy_items(request).await {
+                Err(Failure::Transient(_)) if attempts_left > 0 => sleep(RETRY_DELAY).await,
+                result => break result?,
+            }
+        };
+        let items = all_copies.iter().flat_map(|copies| &copies.items).map(|(item, _)| item.clone()).collect();
+        send(replies, Sent::Contents(wire::DataItems { items, paused_ms })).await?;
+        for Copies { items, mut hold, release } in all_copies {
+            for (_, copy) in &items {
+                self.export(hold.node(), copy, replies).await?;
+            }
+            // Only a clean end proves that the node did not delete a copy while it was read.
+            _ = release.finish().await;
+            while hold.next().await.transpose()?.is_some() {}
+        }
+        Ok(())
+    }
+
+    /// Also returns the longest pause, in milliseconds.
+    async fn copy_items(&self, request: &BackupRequest) -> Result<(Vec<Copies>, u64), Failure> {
+        let items = self.items(&request.scope).await?;
+        let mut volumes = items.iter().filter_map(volume_name).collect_set();
+        let state = self.cluster.read();
+        let shortest = volumes.iter().filter_map(|name| Some(state.snapshot_policy(name)?.max_pause)).min();
+        let max_pause = request.max_pause.or(shortest).unwrap_or(SnapshotPolicy::DEFAULT_MAX_PAUSE);
+        if let BackupScope::Stack { name, .. } = &request.scope {
+            // This name stands for the stack's bind mounts.
+            volumes.insert(VolumeName::of_backup(name.as_str()));
+        }
+        let mut busy = self.busy.subscribe();
+        let _lock = loop {
+            if let Some(lock) = self.try_lock(volumes.clone()) {
+                break lock;
+            }
+            busy.changed().await.expect("`self` has the sender");
+        };
+        let mut by_node: BTreeMap<NodeId, Vec<wire::DataItem>> = BTreeMap::new();
+        for item in &items {
+            let node = NodeId::new(location(item).node).map_err(|error| Failure::Permanent(error.to_string()))?;
+            by_node.entry(node).or_default().push(item.clone());
+        }
+        let connections = Vec::from_iter(by_node.into_iter().map(|(node, items)| self.connect(node, items, max_pause)));
+        let (all_copies, transfers): (Vec<_>, Vec<_>) = try_join_all(connections).await?.into_iter().unzip();
+        let pauses = moment::copy(transfers).await?;
+        if !self.items(&request.scope).await?.iter().map(location).eq(items.iter().map(location)) {
+            return Err(Failure::Transient("the stack got other volumes or mounts while it was copied".to_owned()));
+        }
+        Ok((all_copies, pauses.into_iter().max().unwrap_or_default()))
+    }
+
+    /// The items to copy. Fails if one has an obstacle.
+    async fn items(&self, scope: &BackupScope) -> Result<Vec<wire::DataItem>, Failure> {
+        let state = self.cluster.read();
+        let items = match scope {
+            BackupScope::Volume { name, node } => vec![stack_data::volume_item(&state, name, node)],
+            BackupScope::Stack { name, excluded } => {
+                let mut items = stack_data::list(&self.broker, &state, name).await?;
+                items.retain(|item| !item.is_unwritten && !excluded.contains(&location(item)));
+                items
+            }
+        };
+        if let Some((item, obstacle)) = items.iter().find_map(|item| Some((item, item.obstacle.as_ref()?))) {
+            return Err(Failure::Permanent(format!("cannot copy {}: {obstacle}", title(item))));
+        }
+        Ok(items.iter().filter(|item| !items.iter().any(|outer| is_inside(item, outer))).cloned().collect())
+    }
+
+    /// Opens the transfer of a node's items: to its own disk, which is fastest, or else to another node.
+    async fn connect(
+        &self,
+        node: NodeId,
+        mut items: Vec<wire::DataItem>,
+        max_pause: Duration,
+    ) -> Result<(Copies, Transfer), Failure> {
+        let state = self.cluster.read();
+        let max_pause_ms = u64::try_from(max_pause.as_millis()).unwrap_or(u64::MAX);
+        let mut send =
+            wire::SendVolumes { snapshot: Some(wire::SnapshotOrder { epoch: 0, max_pause_ms }), ..Default::default() };
+        // The copies of host paths follow those of the volumes.
+        items.sort_by_key(|item| volume_name(item).is_none());
+        for item in &mut items {
+            item.bytes = self.add_source(&state, &node, item, &mut send).await.map_err(|failure| match failure {
+                Failure::Permanent(why) => Failure::Permanent(format!("cannot copy {}: {why}", title(item))),
+                transient => transient,
+            })?;
+        }
+        let mut result = self.open(&state, [&node, &node], &items, &send).await;
+        let is_usable = |other: &&NodeId| state.node_is_ready(other) && state.node_knows(other, Feature::Backups);
+        let others = state.snapshot_nodes(&node).into_iter().filter(|other| **other != node).filter(is_usable);
+        for other in Vec::from_iter(others.take(MAX_OTHER_NODES)) {
+            if result.is_err() {
+                // If this fails too, the first error is the one to report.
+                result = self.open(&state, [&node, other], &items, &send).await.or(result);
+            }
+        }
+        result
+    }
+
+    /// Returns the item's size.
+    async fn add_source(
+        &self,
+        state: &ClusterState,
+        node: &NodeId,
+        item: &wire::DataItem,
+        send: &mut wire::SendVolumes,
+    ) -> Result<u64, Failure> {
+        let Some(name) = volume_name(item) else {
+            send.host_paths.push(location(item).host_path);
+            return Ok(stack_data::inspect_path(&self.broker, node, location(item).host_path, true).await?.bytes);
+        };
+        let epoch = state.owner_of(&name).map_or(Version(0), |(_, epoch)| epoch);
+        let place = volume_transfer::source(state, &name, node, epoch);
+        send.volumes.push(place.clone());
+        match survey::ask(&self.broker, node, Request::InspectContent(place)).await?.pop() {
+            Some(Answer::Content(content)) => Ok(content.bytes),
+            _ => Err(volume_transfer::unexpected(node)),
+        }
+    }
+
+    async fn open(
+        &self,
+        state: &ClusterState,
+        [from, to]: [&NodeId; 2],
+        items: &[wire::DataItem],
+        send: &wire::SendVolumes,
+    ) -> Result<(Copies, Transfer), Failure> {
+        let id = rand::random::<u64>();
+        let copy_name = |index: usize| VolumeName::of_backup(&format!("{id:016x}-{index}"));
+        let items = Vec::from_iter(items.iter().enumerate().map(|(index, item)| (item.clone(), copy_name(index))));
+        let names = Vec::from_iter(items.iter().map(|(_, copy)| copy.to_string()));
+        let order = survey::request(Request::HoldCopies(wire::VolumeNames { names: names.clone() }));
+        let (mut hold, release) = self.broker.ask_with_upload(to, order).await?;
+        hold.next().await.transpose()?.ok_or_else(|| volume_transfer::unexpected(to))?;
+        let receive = wire::ReceiveVolumes {
+            copies: names,
+            epoch: COPY_IDENTITY.epoch.0,
+            bytes: items.iter().map(|(item, _)| item.bytes).sum(),
+            is_snapshot: true,
+            ..Default::default()
+        };
+        let mut transfer = Transfer::open(&self.broker, state, [from, to], send.clone(), receive).await?;
+        transfer.await_connection().await?;
+        Ok((Copies { items, hold, release }, transfer))
+    }
+
+    async fn export(&self, node: &NodeId, copy: &VolumeName, replies: &Replies) -> Result<(), Failure> {
+        let place = wire::VolumePlace { name: copy.to_string(), spec: None, identity: Some(COPY_IDENTITY.into()) };
+        let mut answer = self.broker.ask(node, survey::request(Request::Export(place))).await?;
+        while let Some(part) = answer.next().await {
+            let Part::Volume(wire::VolumeAnswer { answer: Some(Answer::Data(data)) }) = part? else {
+                return Err(volume_transfer::unexpected(node));
+            };
+            send(replies, Sent::Data(data)).await?;
+        }
+        send(replies, Sent::EndOfItem(true)).await
+    }
+}
+
+async fn send(replies: &Replies, part: Sent) -> Result<(), Failure> {
+    let sent = replies.send(Ok(wire::BackupDataResponse { part: Some(part) })).await;
+    sent.map_err(|_| Failure::Permanent("the caller has disconnected".to_owned()))
+}
+
+fn location(item: &wire::DataItem) -> wire::DataLocation {
+    item.location.clone().unwrap_or_default()
+}
+
+fn volume_name(item: &wire::DataItem) -> Option<VolumeName> {
+    VolumeName::new(location(item).volume).ok()
+}
+
+fn title(item: &wire::DataItem) -> String {
+    let wire::DataLocation { volume, host_path, .. } = location(item);
+    if volume.is_empty() { host_path } else { volume }
+}
+
+/// Whether the copy of `outer` contains the item.
+fn is_inside(item: &wire::DataItem, outer: &wire::DataItem) -> bool {
+    let (Some(inner), Some(outer)) = (&item.location, &outer.location) else { return false };
+    let (inner_path, outer_path) = (Path::new(&inner.host_path), Path::new(&outer.host_path));
+    let is_same_node = inner.node == outer.node;
+    is_same_node && outer_path.is_absolute() && inner_path != outer_path && inner_path.starts_with(outer_path)
+}
