@@ -83,9 +83,12 @@ fn split_response(response: &str) -> (&str, &str) {
 #[test]
 fn the_readme_shows_the_tested_example() {
     let (readme, tutorial) = (read("README.md"), read("docs/tutorial.md"));
-    for language in ["yaml", "console"] {
-        let (_, text) = walkthrough::code_blocks(&readme).find(|block| block.0 == language).expect(language);
-        assert!(tutorial.contains(text), "the tutorial does not have this block of the README:\n{text}");
+    let first_block = |language| walkthrough::code_blocks(&readme).find(|block| block.0 == language).expect(language).1;
+    assert!(tutorial.contains(first_block("yaml")), "the tutorial does not have the README's Compose file");
+    // The README shortens the tutorial's commands and output, and keeps their order.
+    let mut tutorial_lines = tutorial.lines();
+    for line in first_block("console").lines().filter(|line| *line != "...") {
+        assert!(tutorial_lines.any(|other| other == line), "the tutorial does not continue with this line: {line}");
     }
 }
 
@@ -108,7 +111,7 @@ fn the_application_counts_every_visit_and_scales() {
             continue;
         }
         // Only status commands are repeated, so that a failed request or apply fails the test.
-        let output = if ["rctl node ls", "rctl ps", "rctl why db"].contains(&step.command.as_str()) {
+        let output = if ["rctl node ls", "rctl ps", "rctl why db", "rctl why web.2"].contains(&step.command.as_str()) {
             shell.repeat_until_shown(&step)
         } else {
             shell.run(&step).unwrap_or_else(|error| panic!("{error}"))
