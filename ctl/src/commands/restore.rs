@@ -20,7 +20,9 @@ use self::{
     plan::{Destination, Step},
     survey::Survey,
 };
-use super::{backup::items, confirm, interrupt::Interrupt, now, ownership, start_stop, upload::CHUNK, volume::revert, write_out};
+use super::{
+    backup::items, confirm, interrupt::Interrupt, now, ownership, start_stop, upload::CHUNK, volume::revert, write_out,
+};
 use crate::{
     cli::RestoreStack,
     error::{Error, Outcome},

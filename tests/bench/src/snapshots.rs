@@ -1,5 +1,5 @@
 //! Snapshots of PostgreSQL under pgbench, and a revert, between two lab hosts. The peer is a local `cp -a` with a sync,
-//! for which a database without snapshots would have to stop.
+//! for which a database without snapshots would have to stop. A backup is compared with a snapshot and its export.
 
 use std::{
     error::Error,
@@ -93,6 +93,7 @@ fn measure_case(cluster: &TestCluster, case: &str, gib: u32, files: u32, with_pe
     }
     let failed = cluster.all_tasks().iter().filter(|task| task["state"] != "Running").count();
     cluster.ok(&["stop", "queries", "connections"]);
+    let (backup_ratio, backup_memory) = backup(cluster)?;
     let snapshot = cluster.host("h2").agent_data().join("volumes").join(&last);
     let peer = if with_peers { Some(("cp -a", local_copy(&snapshot)?)) } else { None };
     let revert = revert(cluster)?;
@@ -108,7 +109,37 @@ fn measure_case(cluster: &TestCluster, case: &str, gib: u32, files: u32, with_pe
         row("clients that failed", (failed as f64, ""), None, 0.0),
         row("revert, until it serves", (revert, "s"), peer, 20.0 * f64::from(gib)),
         row("agents' peak RSS", (memory, "MiB"), None, 100.0),
+        row("backup, relative to a snapshot and its export", (backup_ratio, "x"), None, 1.5),
+        row("backup: rctl's peak RSS", (backup_memory, "MiB"), None, 100.0),
     ])
+}
+
+/// The time of a backup relative to that of a snapshot and its export, both until the archive is on disk, and the
+/// backup's peak RSS in MiB.
+fn backup(cluster: &TestCluster) -> Result<(f64, f64)> {
+    let archive = cluster.spec_file().with_file_name("bench.tar").to_string_lossy().into_owned();
+    sync();
+    let began = Instant::now();
+    let snapshot = cluster.ok(&["volume", "snapshot", VOLUME, "--max-pause=1m"]);
+    cluster.ok(&["volume", "export", snapshot.trim(), "-o", &archive]);
+    fs::File::open(&archive)?.sync_all()?;
+    let reference = began.elapsed();
+    cluster.ok(&["volume", "rm", snapshot.trim()]);
+    fs::remove_file(&archive)?;
+    sync();
+
+    let (began, mut memory) = (Instant::now(), 0.0_f64);
+    let mut rctl = cluster.rctl_command(&["backup", "bench", "--quiet", "--max-pause=1m", "-o", &archive]).spawn()?;
+    let status = wait::within(TIMEOUT, "the backup to end", || {
+        memory = memory.max(peak_rss(rctl.id()).unwrap_or_default());
+        rctl.try_wait().transpose().ok_or("it still runs")
+    })?;
+    let ratio = began.elapsed().as_secs_f64() / reference.as_secs_f64();
+    if !status.success() {
+        return Err(format!("rctl backup has ended with {status}").into());
+    }
+    fs::remove_file(&archive)?;
+    Ok((ratio, memory))
 }
 
 /// The seconds until the copy is on disk.

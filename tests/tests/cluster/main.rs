@@ -53,6 +53,7 @@ mod sent_files;
 mod slow_disk;
 mod soak;
 mod ssh_route;
+mod stack_backups;
 mod stops;
 mod troubleshooting;
 mod ui;

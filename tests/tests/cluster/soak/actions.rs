@@ -52,6 +52,7 @@ pub(super) enum Action {
     MoveVolume,
     ImportVolume,
     SnapshotVolume,
+    BackUpStack,
     Rename,
     Prune,
     Restore,
@@ -79,6 +80,7 @@ impl Action {
         all.extend([Self::NewAddress, Self::ClockStep, Self::Suspend, Self::LongBreak, Self::Revert, Self::SlowLink]);
         all.extend([Absence::Stall, Absence::Suspend, Absence::Shutdown].map(Self::Staggered));
         all.extend([Self::ImportVolume, Self::SnapshotVolume, Self::UnpreparedUpdate, Self::MissedTag, Self::Fallback]);
+        all.push(Self::BackUpStack);
         all
     }
 
@@ -145,6 +147,7 @@ impl<'a> Soak<'a> {
             Action::Drain => self.drain(),
             Action::MoveVolume => _ = self.move_volume(),
             Action::SnapshotVolume => self.snapshot_volume(),
+            Action::BackUpStack => self.back_up_stack(),
             Action::ImportVolume => self.import_volume(),
             Action::Rename => self.rename_writer(),
             Action::Prune => self.prune(),
@@ -404,6 +407,23 @@ impl<'a> Soak<'a> {
         retry(cluster, &["volume", "snapshot", VOLUME]);
         retry(cluster, &["volume", "revert", VOLUME, "--yes"]);
         retry(cluster, &["start", "shop"]);
+    }
+
+    /// Backs up the running writer. It restores only the backup of the stopped writer, which loses no write.
+    fn back_up_stack(&self) {
+        let cluster = self.cluster;
+        let archive = cluster.spec_file().with_file_name("shop.tar").to_string_lossy().into_owned();
+        retry(cluster, &["backup", "shop", "-o", &archive]);
+        retry(cluster, &["restore", "--dry-run", &archive]);
+        self.writer.until_written(1);
+        retry(cluster, &["stop", "shop"]);
+        // The acknowledgements are the test's own record, which a restore must not change.
+        retry(cluster, &["backup", "shop", "--exclude", &self.writer.shared_directory(), "-o", &archive]);
+        retry(cluster, &["restore", "--yes", &archive]);
+        retry(cluster, &["start", "shop"]);
+        for old in cluster.ok(&["volume", "ls", "-q"]).lines().filter(|name| name.contains("-replaced-")) {
+            retry(cluster, &["volume", "rm", old]);
+        }
     }
 
     /// The old service keeps writing after SIGTERM, so a new one that starts too early acknowledges numbers twice.

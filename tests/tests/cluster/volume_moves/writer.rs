@@ -44,7 +44,11 @@ impl Writer {
     }
 
     pub(crate) fn spec(&self, service: &str) -> String {
-        SPEC.replace("SERVICE", service).replace("SHARED", &self.0.path().to_string_lossy())
+        SPEC.replace("SERVICE", service).replace("SHARED", &self.shared_directory())
+    }
+
+    pub(crate) fn shared_directory(&self) -> String {
+        self.0.path().to_string_lossy().into_owned()
     }
 
     /// Needs three hosts.

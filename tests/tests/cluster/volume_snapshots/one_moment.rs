@@ -104,6 +104,23 @@ fn no_row_lacks_its_upload_after_a_rollback() {
 
 #[test]
 #[ignore = "needs root"]
+fn no_row_lacks_its_upload_after_a_restore() {
+    let cluster = TestCluster::up(2, 1);
+    let archive = cluster.spec_file().with_file_name("shop.tar").to_string_lossy().into_owned();
+    cluster.apply(&spec(0));
+    for _ in 0..rounds() {
+        until_written_by(&cluster, 0);
+        let before = rows(&cluster);
+        cluster.ok(&["backup", "shop", "-o", &archive]);
+        cluster.ok(&["exec", "db", "sh", "-c", "echo after-the-backup >> /d/rows"]);
+        cluster.ok(&["restore", "--yes", "--settle=1s", &archive]);
+        assert!(assert_each_row_has_its_file(&cluster).starts_with(&before));
+    }
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_group_that_cannot_be_frozen_thaws_the_others() {
     let cluster = TestCluster::up(2, 1);
     let spec = |version| spec(version).replace("media: {}", "media: {x-snapshots: {every: 1h, max_pause: 1ms}}");
