@@ -100,7 +100,7 @@ fn no_connection_fails_while_the_only_controller_shuts_down() {
 fn a_replica_waits_for_its_anonymous_volume_and_can_return_to_it() {
     let cluster = with_note_on_h2();
     cluster.suspend("h2");
-    until_prints(&cluster, &["ps", "notes"], "`rctl node fence h2`");
+    until_prints(&cluster, &["services", "-o", "json"], "`rctl node fence h2`");
     wait::until("the other replica to move", || {
         Some(task(&cluster, "unused")).filter(|task| is_running(task) && node(task) == "h1").ok_or(())
     });

@@ -70,7 +70,7 @@ fn until_only_on(cluster: &TestCluster, host: &str) {
 }
 
 #[track_caller]
-pub(crate) fn assert_refused(cluster: &TestCluster, arguments: &[&str], text: &str) {
+pub(crate) fn assert_refused(cluster: &impl Rctl, arguments: &[&str], text: &str) {
     let output = cluster.rctl(arguments);
     assert!(output.code != 0 && output.stderr.contains(text), "{output:?}");
 }

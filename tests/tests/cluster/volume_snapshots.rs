@@ -2,6 +2,7 @@
 
 mod databases;
 mod faults;
+mod lost_hosts;
 mod one_moment;
 mod other_copies;
 mod rollback;
@@ -93,7 +94,7 @@ fn a_database_survives_its_host_and_both_histories_remain() {
     until_prints(
         &cluster,
         &["why", "db"],
-        "old: if h2 is lost, run `rctl node fence h2` and `rctl volume revert shop_data`",
+        "before h2 went Down: if h2 is lost, run `rctl node fence h2` and `rctl volume revert shop_data`",
     );
     assert_refused(&cluster, &["volume", "revert", VOLUME, "--yes"], "`rctl node fence h2`");
     cluster.ok(&["node", "fence", "h2"]);

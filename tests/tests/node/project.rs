@@ -1,5 +1,6 @@
 //! The edit-apply loop in a project's directory.
 
+mod data_risks;
 mod mistakes;
 mod ownership;
 mod snapshots;

@@ -34,6 +34,7 @@
 //! clock NODE [+|-]DURATION              how far the node's clock is ahead of the right time
 //! volume-rm NAME [force]                 its data is to be removed
 //! move VOLUME [NODE] | revert VOLUME     begins a move, or the return to the copy that the last one left
+//! snapshot VOLUME | remedy SERVICE       takes a snapshot of its group; what users are told about the service's data
 //! step VOLUME [resume|abort]             the next phase of its move; or the reaction to a failure
 //! survey SERVICE NODE:PRESENCE...        what the nodes say they have at its pinned sources
 //! image-volumes SERVICE                  a node says that a replica has an anonymous volume
@@ -53,7 +54,7 @@ mod words;
 use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 
 use roster_controller_core::state::{
-    MoveStep, Presence,
+    CopyReason, MoveStep, Presence,
     command::{Change, Command, Findings, Outcome, RolloutAction},
     preparation::PreparationFailure,
     settings::Settings,
@@ -195,6 +196,16 @@ impl Stage {
                 self.command(Command::BeginRemovingVolumes { volumes, force: force == ["force"] });
             }
             ("move" | "revert" | "step", [name, option @ ..]) => self.move_volume(verb, name, option.first().copied()),
+            ("snapshot", [name]) => {
+                for _ in ["begin", "complete"] {
+                    let outcome = self.world.advance_snapshot(&self.volume(name), CopyReason::Manual, None);
+                    self.tell(outcome);
+                }
+            }
+            ("remedy", [name]) => {
+                let warnings = self.world.view(name).expect("a service").assessment.data_warnings;
+                warnings.iter().for_each(|warning| self.say(warning));
+            }
             ("written" | "unwritten", [slot]) => {
                 let outcome = self.world.report_volume(&self.current(slot), verb == "written");
                 self.tell(outcome);

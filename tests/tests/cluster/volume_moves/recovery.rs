@@ -64,7 +64,7 @@ fn the_old_copy_is_named_while_the_new_node_is_down() {
     cluster.ok(&["volume", "move", "shop_data", "--to", "h3"]);
     cluster.kill("h3");
     until_succeeds(&cluster, &["ps"], "h2 has a copy of shop_data");
-    until_succeeds(&cluster, &["why", "db"], "`rctl volume revert shop_data`");
+    assert!(cluster.ok(&["why", "db"]).contains("`rctl volume revert shop_data`"));
     cluster.start("h3");
     until_succeeds(&cluster, &["exec", "db", "ls"], "");
     cluster.down();

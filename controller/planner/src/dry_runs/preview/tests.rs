@@ -1,14 +1,20 @@
 //! The warnings and actions of a plan.
 
-use roster_controller_core::state::command::{Command, Findings};
+use std::time::Duration;
+
+use roster_controller_core::state::{
+    CopyReason, VolumeCopy,
+    command::{Command, Findings},
+};
 use roster_model::{
+    id::{PeerId, Version, VolumeName},
     node::{Capacity, NodeDescription, NodeState},
     report::SlotAction,
-    spec::{Mount, RestartCondition, ServiceSpec},
+    spec::{Mount, RestartCondition, ServiceSpec, SnapshotPolicy},
 };
 
-use super::{effects, preview};
-use crate::world::{World, service_id, stack_of};
+use super::{Inspection, dry_run, effects, preview};
+use crate::world::{World, node_id, service_id, stack_of};
 
 fn spec(volume: Option<&str>, replicas: u32) -> ServiceSpec {
     let mut spec = ServiceSpec::of_image("db:1", replicas);
@@ -139,4 +145,90 @@ fn a_lost_one_shot_is_not_listed_as_replaced() {
     assert!(!world.state.has_live_task(&service_id("db")));
     let plan = preview(&world.state, &stack_of(&[("db", once)]), false, world.now).unwrap();
     assert_eq!(plan.services[0].slots[0].action, SlotAction::Keep);
+}
+
+#[test]
+fn a_volume_that_the_new_image_lacks_is_named() {
+    let change = |world: &World, old: &ServiceSpec, new_path: &str| {
+        let images = [("db:1", "/data"), ("db:2", new_path)].map(|(image, path)| (image.into(), vec![path.into()]));
+        let inspection = Inspection { image_volumes: images.into(), ..Inspection::default() };
+        let mut new = old.clone();
+        new.task.image = "db:2".to_owned();
+        let stack = stack_of(&[("db", new)]);
+        let (plan, _) =
+            dry_run(&world.state, &stack, false, Findings::default(), &inspection, None, world.now).unwrap();
+        plan.services[0].warnings.join("\n")
+    };
+    let anonymous = ServiceSpec::of_image("db:1", 1);
+    let mut world = running(anonymous.clone());
+    let found = Findings { anonymous: [service_id("db")].into(), ..Findings::default() };
+    world.apply(Command::NoteFindings { found });
+    let task = world.state.tasks.values().next().unwrap().clone();
+    world.report_volume(&task, false);
+    assert_eq!(change(&world, &anonymous, "/db"), "");
+    world.report_volume(&task, true);
+    assert!(change(&world, &anonymous, "/db").starts_with("/data is no longer mounted; its data stays in _s_db.1_"));
+    assert_eq!(change(&world, &anonymous, "/data"), "");
+
+    let named = spec(Some("data"), 1);
+    let world = running(named.clone());
+    assert!(change(&world, &named, "/db").starts_with("the new image has a VOLUME at /db instead of /data"));
+    assert_eq!(change(&world, &named, "/data"), "");
+}
+
+#[test]
+fn a_found_snapshot_is_named_until_its_volume_is_restored() {
+    let mut world = World::default();
+    world.describe("a", NodeDescription::default());
+    let [volume, name]: [VolumeName; 2] = ["data", "data.snapshot-70"].map(|name| name.parse().unwrap());
+    let copy = VolumeCopy::new(name.clone(), volume.clone(), node_id("a"), Version(70), world.now);
+    world.apply(Command::RecordCopies { copies: vec![VolumeCopy { reason: CopyReason::Found, ..copy }] });
+    let services = [("db", spec(Some("data"), 1))];
+    let found = |world: &World| {
+        preview(&world.state, &stack_of(&services), false, world.now).unwrap().services.remove(0).found_snapshots
+    };
+    assert_eq!(found(&world), [name]);
+
+    world.begin_revert(&volume);
+    for _ in ["stop", "switch", "finish"] {
+        world.advance_move(&volume, None);
+    }
+    assert!(found(&world).is_empty());
+    world.advance(Duration::from_secs(1));
+    world.put(&services, false);
+    assert_eq!(world.state.volumes[&volume].stack, Some(service_id("db").stack));
+    assert_eq!(world.state.unused_snapshot(&volume), None);
+}
+
+#[test]
+fn on_two_nodes_data_with_snapshots_avoids_the_only_controller() {
+    let node = |nodes: &[&str], has_snapshots: bool, constraints: &[&str]| {
+        let mut world = World::default();
+        for node in nodes {
+            world.describe(node, NodeDescription::default());
+        }
+        world.apply(Command::PutController {
+            id: PeerId(1),
+            name: "a".parse().unwrap(),
+            address: String::new(),
+            release: String::new(),
+            protocol: *roster_controller_core::protocol::PROTOCOLS.end(),
+            spare: false,
+        });
+        let mut db = spec(Some("data"), 1);
+        db.placement.constraints = constraints.iter().map(|text| text.parse().unwrap()).collect();
+        let mut stack = stack_of(&[("db", db)]);
+        let policy = SnapshotPolicy {
+            every: Duration::from_secs(3600),
+            keep: SnapshotPolicy::DEFAULT_KEEP,
+            max_pause: SnapshotPolicy::DEFAULT_MAX_PAUSE,
+        };
+        stack.volumes.values_mut().for_each(|volume| volume.snapshots = has_snapshots.then_some(policy));
+        let plan = preview(&world.state, &stack, false, world.now).unwrap();
+        plan.services[0].slots[0].node.as_ref().unwrap().to_string()
+    };
+    assert_eq!(node(&["a", "b"], true, &[]), "b");
+    assert_eq!(node(&["a", "b"], true, &["node.id == a"]), "a");
+    assert_eq!(node(&["a", "b"], false, &[]), "a");
+    assert_eq!(node(&["a", "b", "c"], true, &[]), "a");
 }

@@ -148,6 +148,7 @@ pub(super) fn change_spec(spec: &mut ServiceSpec, options: &[&str]) {
                 spec.volume_pins = value.parse().into_iter().map(|pin| ("/data".into(), pin)).collect();
             }
             "binds" => spec.task.mounts = value.split(',').map(bind).collect(),
+            "more-volumes" => spec.task.mounts.extend(value.split(',').map(volume)),
             "pin" => spec.pins = spec.task.sources().map(|source| (source.to_owned(), value == "true")).collect(),
             "project" => spec.project_sources = spec.task.sources().map(|it| (it.to_owned(), String::new())).collect(),
             "loopback" => {

@@ -1,0 +1,224 @@
+//! One of two hosts is lost, and the stacks return by the commands that rctl prints.
+
+use std::{fs, path::Path};
+
+use nix::sys::signal::Signal;
+use roster_tests::{
+    cluster::repository,
+    drive::{Output, Rctl},
+    heartbeat,
+    lab::{
+        self, Daemon,
+        cluster::{TestCluster, programs},
+    },
+    wait,
+};
+use tempfile::TempDir;
+
+use super::{assert_refused, owner, until_prints};
+
+const IDLE: &str = "image: roster-hello, init: true, command: sleep inf, network_mode: none";
+
+/// The README's example as the stack `counter`, with stand-ins for Redis and the application.
+fn write_example(directory: &Path) {
+    let readme = fs::read_to_string(repository().join("README.md")).unwrap();
+    let example = readme.split("```yaml\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
+    let example = example
+        .replace("image: redis:7", "image: roster-hello\n    init: true")
+        .replace("redis-server --appendonly yes", "sleep inf")
+        .replace("8000", "8080")
+        .replace("/health", "/");
+    assert!(example.contains("x-snapshots") && !example.contains("redis"), "{example}");
+    fs::write(directory.join("compose.yaml"), format!("name: counter\n{example}")).unwrap();
+    fs::write(directory.join("Dockerfile"), "FROM roster-hello\nCOPY compose.yaml /\n").unwrap();
+}
+
+/// Each host has its own files in the directory.
+fn two_hosts() -> (TestCluster, TempDir) {
+    let files = tempfile::tempdir().unwrap();
+    let cluster = TestCluster::up_with(2, 1, &programs(), |cluster| {
+        cluster.configure(heartbeat::SETTING, "2s");
+        cluster.lab.separate_files(files.path()).unwrap();
+    });
+    (cluster, files)
+}
+
+#[track_caller]
+fn apply_example(admin: &impl Rctl, project: &Path) {
+    admin.ok(&["apply", "--timeout=60s", "--settle=1s", &project.join("compose.yaml").to_string_lossy()]);
+}
+
+#[track_caller]
+fn deploy_example(cluster: &TestCluster) -> TempDir {
+    let project = tempfile::tempdir().unwrap();
+    write_example(project.path());
+    apply_example(cluster, project.path());
+    assert_eq!(owner(cluster, "counter_data"), "h2");
+    write(cluster, "counter/db", "saved", &["/data/rows"]);
+    cluster.ok(&["volume", "snapshot", "counter_data"]);
+    project
+}
+
+#[track_caller]
+fn write(admin: &impl Rctl, service: &str, text: &str, files: &[&str]) {
+    admin.ok(&["exec", service, "sh", "-c", &format!("echo {text} | tee {}", files.join(" "))]);
+}
+
+/// The commands in backticks, on the line that has this text.
+#[track_caller]
+fn commands(printed: &str, text: &str) -> Vec<String> {
+    let line = printed.lines().find(|line| line.contains(text)).unwrap_or_else(|| panic!("no {text:?} in {printed}"));
+    line.split('`').skip(1).step_by(2).map(str::to_owned).collect()
+}
+
+/// Runs a printed command, and confirms a revert.
+#[track_caller]
+fn follow(admin: &impl Rctl, command: &str) -> Output {
+    let mut arguments: Vec<&str> = command.strip_prefix("rctl ").expect("a command of rctl").split(' ').collect();
+    arguments.extend(command.contains("volume revert").then_some("--yes"));
+    let output = admin.rctl(&arguments);
+    assert_eq!(output.code, 0, "{command}: {output:?}");
+    output
+}
+
+#[test]
+#[ignore = "needs root"]
+fn stacks_survive_the_host_with_their_data() {
+    let (cluster, files) = two_hosts();
+    deploy_example(&cluster);
+    let logs = files.path().join("logs");
+    cluster.ok(&["node", "pause", "h1"]);
+    cluster.apply(&format!(
+        "name: shop
+services:
+  sql: {{{IDLE}, volumes: ['data:/data', 'cache:/cache', '{}:/logs']}}
+  queue: {{{IDLE}, volumes: [/data]}}
+volumes: {{data: {{}}, cache: {{x-snapshots: false}}}}
+",
+        logs.display()
+    ));
+    cluster.ok(&["node", "activate", "h1"]);
+    write(&cluster, "sql", "saved", &["/data/rows", "/cache/rows", "/logs/rows"]);
+    write(&cluster, "queue", "saved", &["/data/rows"]);
+    cluster.ok(&["volume", "snapshot", "shop_data"]);
+    let listed = cluster.ok(&["volume", "ls", "-q"]);
+    let anonymous = listed.lines().find(|name| name.starts_with("_shop_queue")).unwrap();
+    until_prints(&cluster, &["volume", "snapshot", anonymous], "");
+    // Unlike a power failure, a shutdown reports the write to the anonymous volume, however recent it is.
+    cluster.stop("h2");
+
+    let advice = "has a snapshot of counter_data";
+    let remedy = commands(&until_prints(&cluster, &["why", "counter/db"], advice), advice);
+    assert_eq!(remedy.len(), 2);
+    assert_eq!(commands(&until_prints(&cluster, &["ps"], advice), advice), remedy);
+    // The page shows the same document.
+    let on_page = cluster.ok(&["services", "counter", "-o", "json"]);
+    assert!(remedy.iter().all(|command| on_page.contains(command)) && !on_page.contains("--force"), "{on_page}");
+    for command in remedy {
+        follow(&cluster, &command);
+    }
+    assert_eq!(cluster.ok(&["exec", "counter/db", "cat", "/data/rows"]), "saved\n");
+
+    // The fence has started neither of the others.
+    let mut warnings = String::new();
+    for service in ["queue", "sql"] {
+        let printed = until_prints(&cluster, &["why", service], "has a snapshot of");
+        let [revert] = &commands(&printed, "has a snapshot of")[..] else { panic!("{printed}") };
+        warnings = follow(&cluster, revert).stderr;
+        assert_eq!(cluster.ok(&["exec", service, "cat", "/data/rows"]), "saved\n");
+    }
+    assert!(warnings.contains("volume shop_cache") && warnings.contains(&*logs.to_string_lossy()), "{warnings}");
+    assert_eq!(cluster.ok(&["exec", "sql", "find", "/cache", "/logs", "-type", "f"]), "");
+
+    cluster.start("h2");
+    let returned = "h2 has data that volume shop_cache may lack";
+    let removal = commands(&until_prints(&cluster, &["ps"], returned), returned).remove(0);
+    assert!(cluster.ok(&["volume", "export", removal.rsplit(' ').next().unwrap()]).contains("saved"));
+    let read = lab::run(cluster.done(cluster.host("h2").command("cat")).arg(logs.join("rows")));
+    assert_eq!(cluster.done(read).trim(), "saved");
+    cluster.ok(&["restart", "--timeout=60s", "--settle=1s", "sql"]);
+    assert_eq!(owner(&cluster, "shop_data"), "h1");
+    cluster.down();
+}
+
+/// Runs a line of `rctl cluster restore --help` on h2. The lab stands in for systemd.
+fn run_on_h2(cluster: &TestCluster, line: &str) {
+    let (host, command) = (cluster.host("h2"), line.trim().split("  ").next().unwrap());
+    let daemon = |unit: &&str| if *unit == "roster-agent" { Daemon::Agent } else { Daemon::Controller };
+    match &Vec::from_iter(command.split(' '))[..] {
+        ["systemctl", "stop", units @ ..] => {
+            units.iter().map(daemon).for_each(|daemon| cluster.signal("h2", daemon, Signal::SIGTERM));
+        }
+        ["systemctl", "start", units @ ..] => {
+            units.iter().map(daemon).for_each(|daemon| cluster.start_daemon("h2", daemon));
+        }
+        ["rctl", arguments @ ..] => drop(until_prints(&cluster.on("h2"), arguments, "")),
+        [program, arguments @ ..] => {
+            cluster.done(lab::run(cluster.done(host.command(host.bin.join(program))).args(arguments)));
+        }
+        [] => panic!("an empty line"),
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn stacks_survive_the_host_with_the_only_controller() {
+    let (mut cluster, _files) = two_hosts();
+    let project = deploy_example(&cluster);
+    write(&cluster, "counter/db", "newest", &["/data/rows"]);
+    let spec = |name: &str| {
+        format!("name: {name}\nservices: {{db: {{{IDLE}, volumes: ['data:/data', /config]}}}}\nvolumes: {{data: {{}}}}")
+    };
+    cluster.ok(&["node", "pause", "h2"]);
+    for stack in ["early", "late"] {
+        cluster.apply(&spec(stack));
+        write(&cluster, &format!("{stack}/db"), "saved", &["/data/rows", "/config/rows"]);
+        wait::until("a snapshot with the anonymous volume", || {
+            cluster.ok(&["volume", "snapshot", &format!("{stack}_data")]);
+            let names = cluster.ok(&["volume", "ls", "-q"]);
+            if names.contains(&format!("anonymous_{stack}")) { Ok(()) } else { Err(names) }
+        });
+    }
+    cluster.kill("h1");
+    cluster.lab.hosts[1].has_controller = true;
+
+    let admin = cluster.on("h2");
+    let help = follow(&admin, &commands(&admin.rctl(&["ps"]).stderr, "are lost")[0]).stdout;
+    let steps = help.lines().skip_while(|line| !line.starts_with("Without a backup")).skip(1);
+    steps.take_while(|line| line.starts_with("  ")).for_each(|line| run_on_h2(&cluster, line));
+    until_prints(&admin, &["volume", "ls"], "snapshot found on its node");
+    admin.ok(&["image", "load", &cluster.image()]);
+    apply_example(&admin, project.path());
+    assert_eq!(admin.ok(&["exec", "counter/db", "cat", "/data/rows"]), "newest\n");
+
+    // The revert creates the volumes before their stack.
+    let plan = admin.rctl(&["plan", &admin.spec(&spec("early")).to_string_lossy()]);
+    follow(&admin, &commands(&plan.stderr, "early_data starts empty")[0]);
+    assert!(!admin.rctl(&["plan", &admin.spec_file().to_string_lossy()]).stderr.contains("starts empty"));
+    admin.apply(&spec("early"));
+    assert_eq!(admin.ok(&["exec", "early/db", "cat", "/data/rows", "/config/rows"]), "saved\nsaved\n");
+
+    // A script is warned, and the new volume's snapshots do not hide the found one.
+    let applied = admin.rctl(&["apply", "--settle=1s", &admin.spec(&spec("late")).to_string_lossy()]);
+    let revert = commands(&applied.stderr, "late_data starts empty").remove(0);
+    admin.ok(&["volume", "snapshot", "late_data"]);
+    assert!(admin.rctl(&["ps"]).stderr.contains(&revert));
+    assert_refused(&admin, &["volume", "revert", "--yes", "late_data"], &revert);
+    follow(&admin, &revert);
+    assert_eq!(admin.ok(&["exec", "late/db", "cat", "/data/rows"]), "saved\n");
+    assert!(!admin.rctl(&["ps"]).stderr.contains("started empty"));
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_snapshot_from_before_the_last_change_keeps_its_node_in_the_cluster() {
+    let cluster = TestCluster::up(2, 1);
+    let spec = super::spec("x-snapshots: 1h");
+    cluster.ok(&["node", "pause", "h2"]);
+    cluster.apply(&spec);
+    cluster.apply(&spec.replace("sleep inf", "sleep 1d"));
+    cluster.ok(&["node", "drain", "h2"]);
+    assert_refused(&cluster, &["node", "rm", "h2"], "for `rctl rollback --data`");
+    cluster.down();
+}
