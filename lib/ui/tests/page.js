@@ -408,8 +408,10 @@ async function stackUsers() {
   await see("Overview");
   await see(JSON.parse(await ask("rctl", "cluster", "status", "-o", "json")).cluster, "header");
   await see(/^ann$/, "header");
-  await apply("name: notes\nservices: {web: {image: roster-hello, init: true}}");
+  await apply("name: notes\nservices: {web: {image: roster-hello, init: true, volumes: ['drafts:/drafts']}}\nvolumes: {drafts: {}}");
   await row("notes/web");
+  await go("volumes");
+  await see("ann", "tr:has-text('notes_drafts') [data-title=User]");
   await go("stacks");
   await see("ann", "tr:has-text('notes') [data-title=User]");
   await audit("stack-users");
@@ -418,7 +420,7 @@ async function stackUsers() {
   await click("Continue anyway");
   await click("Open a shell");
   await see("built-in shell");
-  await ask("rctl", "rm", "notes");
+  await ask("rctl", "rm", "-v", "notes");
 }
 
 async function rights() {

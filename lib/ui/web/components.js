@@ -156,6 +156,17 @@ export function table(name, rows, columns) {
     ${rows.length > shown.count ? html`<button class="more" @click=${more}>Show more of ${rows.length} ${name}</button>` : nothing}`;
 }
 
+/**
+ * The column User for a table, if its rows have several users.
+ * @template T
+ * @param {T[]} rows
+ * @param {(row: T) => string | null | undefined} userOf
+ * @returns {Record<string, (row: T) => unknown>}
+ */
+export function userColumn(rows, userOf) {
+  return new Set(rows.map(userOf).filter(Boolean)).size > 1 ? { User: (row) => userOf(row) || "–" } : {};
+}
+
 /** Text that may wrap in a table. @param {unknown} text */
 export const prose = (text) => sortable(sortKeyOf(text), html`<span class="prose">${withCode(text)}</span>`);
 

@@ -10,7 +10,7 @@ interface Cause { kind: string; message: string }
 
 interface Service {
   name: string; stack: string; service: string; mode: string; kind: string; state: string; image: string; ports: string[];
-  routes?: string[];
+  routes?: string[]; creator?: string;
   /** By published port. */
   schemes: Record<string, string>;
   wanted: number; up: number; updated: number; finished: number; spec_version: number;
@@ -90,9 +90,9 @@ interface LogLine { at: string; replica: string; text: string }
 
 interface Volume {
   copy_reason: string | null; copied: string | null;
-  name: string; nodes: string[]; unknown_on: string[]; services: string[]; created: string | null;
+  name: string; nodes: string[]; unknown_on: string[]; services: string[]; created: string | null; creator: string | null;
   as_sent: boolean; moving_to: string | null; copy_of: string | null; copy_role: string | null; snapshot: boolean;
 }
 interface VolumeSizes { measured: string; bytes: Record<string, number> }
 interface Network { name: string; subnet: string; internal: boolean; used: number; addresses: number; services: Record<string, unknown> }
-interface StoredImage { id: string; names: string[]; node: string; size: number }
+interface StoredImage { id: string; names: string[]; node: string; size: number; creators: Record<string, string> }

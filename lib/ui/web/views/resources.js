@@ -1,7 +1,7 @@
 // Networks and images.
 
 import { html } from "../vendor/lit-html.js";
-import { commas, heading, nodeLink, loaded, meter, prose, serviceLink, size, sortable, table } from "../components.js";
+import { commas, heading, nodeLink, loaded, meter, prose, serviceLink, size, sortable, table, userColumn } from "../components.js";
 import { imageName } from "../format.js";
 import { byName, matches, resource } from "../store.js";
 
@@ -23,6 +23,7 @@ function imageTable(copies) {
   const images = [...Map.groupBy(copies, (image) => image.id).values()].filter((same) => matches(...names(same), same[0].id));
   return table("images", images.sort((a, b) => byName(names(a).join(), names(b).join())), {
     Image: (same) => (names(same).length ? sortable(names(same)[0], html`<ul class="image-names">${names(same).map((name) => html`<li>${name}</li>`)}</ul>`) : "(no name)"),
+    ...userColumn(images, (same) => [...new Set(same.flatMap((image) => Object.values(image.creators)))].join(", ")),
     ID: ([image]) => html`<code>${image.id.slice(7, 19)}</code>`,
     Size: ([image]) => size(image.size),
     Nodes: (same) => prose(commas(same.map((image) => nodeLink(image.node)))),

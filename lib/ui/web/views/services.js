@@ -1,7 +1,7 @@
 // The list of services and plain containers, and the tables of services and replicas that several views show.
 
 import { html, nothing } from "../vendor/lit-html.js";
-import { age, badge, heading, meter, nodeLink, prose, replicaLink, section, serviceLink, sortable, table } from "../components.js";
+import { age, badge, heading, meter, nodeLink, prose, replicaLink, section, serviceLink, sortable, table, userColumn } from "../components.js";
 import { imageName, serviceState, taskState, why } from "../format.js";
 import { byName, currentTasks, matches, replicaOf, serviceOf, state, titleOf } from "../store.js";
 
@@ -69,6 +69,7 @@ export function services() {
     containers.length
       ? section("Plain containers", table("containers", containers, {
           Container: ([id]) => serviceLink(id),
+          ...userColumn(containers, ([, service]) => service.creator),
           State: ([, service]) => badge(serviceState(service)),
           Image: ([, service]) => prose(imageName(service.image)),
           Ports: ([id, service]) => portLinks(id, service),

@@ -1,7 +1,7 @@
 // The volumes with their sizes, and their snapshots and other copies.
 
 import { html, nothing } from "../vendor/lit-html.js";
-import { age, badge, commas, failure, heading, loaded, nodeLink, prose, section, serviceLink, size, sortable, table, toolbar } from "../components.js";
+import { age, badge, commas, failure, heading, loaded, nodeLink, prose, section, serviceLink, size, sortable, table, toolbar, userColumn } from "../components.js";
 import { byName, changed, matches, resource, retain, state } from "../store.js";
 
 /** Listing volumes asks every node. */
@@ -39,6 +39,7 @@ function tables(all, sizes) {
   const snapshots = Map.groupBy(copies.filter((copy) => copy.snapshot), (copy) => copy.copy_of);
   const volumeTable = table("volumes", all.filter((volume) => !volume.copy_of && matches(volume.name, ...volume.services, ...volume.nodes)), {
     Volume: (volume) => prose(volume.name),
+    ...userColumn(all, (volume) => volume.creator),
     State: (volume) => badge(volumeState(volume)),
     Size: ({ name }) => (sizes.has(name) ? size(sizes.get(name) ?? 0) : "–"),
     Snapshots: ({ name }) => snapshotSummary(snapshots.get(name) ?? []),
