@@ -92,9 +92,19 @@ impl ProjectFiles {
             }
             this.rewrite(loaded, project, treatment)?;
         }
+        this.exempt_from_snapshots(loaded);
         warn_of(&Vec::from_iter(excluded.into_iter().map(|(_, warning)| warning)));
         one_shots::track_changes(loaded, &this.cluster);
         Ok(this)
+    }
+
+    /// Nested mounts share a volume, so it stays covered unless all that can write to it are exempt.
+    fn exempt_from_snapshots(&self, loaded: &mut Loaded) {
+        for (name, spec) in &mut loaded.stack.volumes {
+            let mounts = self.stored.iter().filter(|stored| stored.volume == *name).map(|stored| &stored.project);
+            let mut writable = mounts.filter(|project| !project.mount.read_only).peekable();
+            spec.no_snapshots |= writable.peek().is_some() && writable.all(|project| project.no_snapshots);
+        }
     }
 
     pub(super) fn nodes_with_checkout(&self) -> impl Iterator<Item = &String> {

@@ -117,6 +117,10 @@ impl<'a> Context<'a> {
     /// Reports an `x-` key that looks like one of Roster's, but that the section does not list.
     fn report_if_meant_for_roster(&mut self, entry: &Entry, section: &Section) {
         let Some(intended) = extensions::intended(&entry.key, section) else { return };
+        // A mount may have this key only to be exempt, and the reader of mounts checks that.
+        if section.name == keys::VOLUME.name && entry.key == "x-snapshots" && entry.value.boolean() == Some(false) {
+            return;
+        }
         let (key, name) = (&entry.key, section.name);
         // A probe that is ignored would leave the service unchecked.
         let is_in_probe = section.known.contains(&"x-http");

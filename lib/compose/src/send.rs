@@ -20,6 +20,7 @@ use roster_model::{
 use super::{
     context::{Context, Fields},
     problem::{Span, quoted},
+    snapshots,
     yaml::{Node, Value},
 };
 
@@ -50,6 +51,8 @@ pub struct ProjectMount {
     directory: PathBuf,
     /// Whether the file selects it, with the top-level key or `x-send: auto`.
     pub has_key: bool,
+    /// `x-snapshots: false`.
+    pub no_snapshots: bool,
 }
 
 impl ProjectMount {
@@ -71,6 +74,7 @@ pub(super) struct Bind {
     written: String,
     /// The mount's own `x-send`.
     send: Option<SendMode>,
+    no_snapshots: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -120,7 +124,7 @@ impl Unsendable {
 
 /// Reads `x-send` of the item at `index` in a service's `volumes`. Returns `None` if it is not a bind mount.
 pub(super) fn read(context: &mut Context<'_>, item: &Node, index: usize, mount: &Mount, has_pin: bool) -> Option<Bind> {
-    let entry = item.entry(KEY);
+    let (entry, no_snapshots) = (item.entry(KEY), snapshots::exempts_mount(context, item, mount));
     let Mount::Bind { source, target, read_only, .. } = mount.clone() else {
         if let Some(entry) = entry.filter(|_| !matches!(mount, Mount::Sent { .. })) {
             context.error(entry.key_span, format!("`{KEY}` is only for bind mounts")).help("remove it");
@@ -142,7 +146,7 @@ pub(super) fn read(context: &mut Context<'_>, item: &Node, index: usize, mount: 
     };
     // `x-pin` says that the source holds data on the nodes.
     let send = send.or(has_pin.then_some(SendMode::Never));
-    Some(Bind { source, target, read_only, index, span: item.span, written: written.to_owned(), send })
+    Some(Bind { source, target, read_only, index, span: item.span, written: written.to_owned(), send, no_snapshots })
 }
 
 /// Selects among the bind mounts of all services. `send_files` has the effect of `x-send: true` in `root`.
@@ -178,7 +182,12 @@ pub(super) fn select(
         let is_project_mount = is_open && is_inside(&bind.source, top);
         if is_project_mount {
             let (mount, directory) = (mount.clone(), directory.to_owned());
-            in_project.push(ProjectMount { mount, directory, has_key: has_key || bind.send.is_some() });
+            in_project.push(ProjectMount {
+                mount,
+                directory,
+                has_key: has_key || bind.send.is_some(),
+                no_snapshots: bind.no_snapshots,
+            });
         }
         if !bind.send.map_or(send_all && is_relative, |mode| mode != SendMode::Never) {
             continue;

@@ -1,8 +1,8 @@
-//! `x-snapshots`, at the top of the file and on a volume.
+//! `x-snapshots`, at the top of the file, on a volume and on a mount.
 
 use std::time::Duration;
 
-use roster_model::spec::SnapshotPolicy;
+use roster_model::spec::{Mount, SnapshotPolicy};
 
 use super::{
     context::{Context, Fields},
@@ -41,6 +41,20 @@ pub(super) fn of_volume(
         return None;
     }
     Some(policy)
+}
+
+/// Whether a bind mount has `x-snapshots: false`, which exempts the directory if Roster stores it.
+pub(super) fn exempts_mount(context: &mut Context<'_>, item: &Node, mount: &Mount) -> bool {
+    let Some(entry) = item.entry(KEY).filter(|entry| entry.value.boolean() == Some(false)) else { return false };
+    let help = match mount {
+        Mount::Volume { name: Some(_), .. } => "move it to the volume's entry below the top-level `volumes`",
+        Mount::Volume { name: None, .. } => {
+            "an anonymous volume with `x-pin: false` holds no data, and gets no snapshots"
+        }
+        Mount::Bind { .. } | Mount::Tmpfs { .. } | Mount::Sent { .. } => return true,
+    };
+    context.warning(entry.key_span, format!("`{KEY}` has no effect here")).help(help);
+    false
 }
 
 /// The location of the key in this mapping, unless it turns snapshots off.

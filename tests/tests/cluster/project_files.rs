@@ -2,6 +2,7 @@
 
 mod django;
 mod edits;
+mod snapshots;
 
 use std::{
     fs,

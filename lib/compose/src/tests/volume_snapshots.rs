@@ -132,3 +132,16 @@ fn only_the_main_file_sets_the_policy_of_the_stack() {
         assert_eq!((intervals(&with.stack), with.warnings.len()), (vec![("shop_d", HOUR)], 0));
     }
 }
+
+#[test]
+fn only_a_bind_mount_can_be_exempt() {
+    let warnings = |mount: &str| {
+        output(&format!(
+            "services: {{db: {{image: a, volumes: [{{{mount}, target: /d, x-snapshots: false}}]}}}}\nvolumes: {{d: {{}}}}"
+        ))
+    };
+    assert!(warnings("type: bind, source: /tmp").is_empty());
+    for mount in ["type: volume", "type: volume, source: d"] {
+        assert_eq!(warnings(mount), ["`x-snapshots` has no effect here"]);
+    }
+}
