@@ -157,8 +157,7 @@ fn newly_ignored(checkout: &Checkout<'_>, base: &Records) -> Listing {
 /// The fetched versions that are newer than the stored directory's records.
 async fn fetched_versions(checkout: &Checkout<'_>, base: &Records, remote: &Remote<'_>) -> Result<Listing, Error> {
     let mut files = Listing::new();
-    // Without records, the directory is not the one that they came from.
-    for file in checkout.fetched.unapplied().filter(|_| !base.is_empty()) {
+    for file in checkout.fetched.unapplied() {
         let (path, recorded) = (file.path(), base.get(file.path()).map(|record| &record.entry));
         // After `git restore`, the checkout has the recorded version again, and the container's exists only on the node.
         let is_discarded = !file.is_rejected
@@ -166,6 +165,12 @@ async fn fetched_versions(checkout: &Checkout<'_>, base: &Records, remote: &Remo
         if file.is_based_on(recorded) && !is_discarded && !checkout.is_ignored(path) {
             files.insert(path.to_owned(), file.entry.clone());
         }
+    }
+    // A directory without records was imported, perhaps since the fetch, so only the versions that it has now count.
+    if base.is_empty() {
+        let current = remote.inspect(&files.keys().cloned().collect()).await?;
+        files.retain(|path, entry| current.get(path).is_some_and(|found| found.has_same_content(entry)));
+        return Ok(files);
     }
     // An undo may have restored the recorded version since the fetch.
     let recorded = files.keys().filter(|path| base.contains_key(*path)).cloned().collect();
