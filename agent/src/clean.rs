@@ -90,7 +90,7 @@ pub fn directories(run_dir: &Path, data_dir: &Path, purge: bool, left: &mut Left
         let is_users = data_dir.is_symlink() || trash::is_mount_point(data_dir).unwrap_or(false);
         remove(data_dir, &DATA, !kept && !is_users, left);
         if kept {
-            info!("the volumes are kept in {}: delete them manually", volumes.display());
+            info!("the volumes and snapshots are kept in {}, for the next cluster of this host", volumes.display());
         }
     }
     left.note("unmount the secrets and configs", secrets::unmount(run_dir));

@@ -5,7 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use roster_client::{ConnectOptions, Endpoint};
+use roster_client::{
+    ConnectOptions, Endpoint,
+    Error::{ContextUnreachable, NoneReachable, Unreachable},
+};
 use roster_proto::{AGENT_NOTICE_FILE, AGENT_REFUSAL_FILE, AGENT_RUN_DIRECTORY};
 use roster_util::exit_reason::ExitReason;
 
@@ -27,30 +30,18 @@ pub fn explain(error: &Error, options: &ConnectOptions) -> String {
         return format!("{text}\n");
     }
     let text = match (error, controller_exit(options)) {
-        (Error::Connection(roster_client::Error::Unreachable { endpoint, .. }), Some((local, reason)))
-            if *endpoint == local.to_string() =>
-        {
+        (Error::Connection(Unreachable { endpoint, .. }), Some((local, reason))) if *endpoint == local.to_string() => {
             describe("error", "controller", &reason) + agent_warning().as_str()
         }
-        _ if may_have_lost_controllers(error) => format!("{text}\n{LOST_CONTROLLERS}\n{}", warnings(options)),
+        (Error::Connection(Unreachable { .. } | NoneReachable(_) | ContextUnreachable { .. }), _) => {
+            format!("{text}\n{LOST_CONTROLLERS}\n{}", warnings(options))
+        }
         _ => format!("{text}\n{}", warnings(options)),
     };
     text + [AGENT_NOTICE_FILE, AGENT_REFUSAL_FILE]
         .map(|name| fs::read_to_string(agent_run_dir().join(name)).unwrap_or_default())
         .concat()
         .as_str()
-}
-
-/// Whether a cluster has existed: rctl knows the addresses of its controllers, or runs on one of its nodes.
-fn may_have_lost_controllers(error: &Error) -> bool {
-    use roster_client::Error::{ContextUnreachable, NoneReachable, Unreachable};
-    match error {
-        Error::Connection(ContextUnreachable { .. } | NoneReachable(_)) => true,
-        Error::Connection(Unreachable { endpoint, .. }) => {
-            !matches!(endpoint.parse(), Ok(Endpoint::Unix(_))) || agent_run_dir().exists()
-        }
-        _ => false,
-    }
 }
 
 /// A warning for each local daemon whose last run ended with an error.

@@ -83,7 +83,8 @@ pub async fn check_images(transport: &Transport, stack: &StackSpec, services: Ve
             report.unchecked.push(service);
             continue;
         };
-        let risks = paths.iter().filter_map(|path| image_volumes::risk(task, &service, path));
+        let risks =
+            paths.iter().filter_map(|path| image_volumes::risk(task, &service, path, stack.snapshots.is_some()));
         report.warnings.extend(risks.map(|text| Warning::ImageVolume(service.service.clone(), text)));
     }
     report

@@ -69,7 +69,7 @@ impl<'a> Outage<'a> {
         remedies
     }
 
-    /// The volumes that are used together with the awaited ones. A revert of any of them releases the replica.
+    /// The volumes that are used together with the awaited ones.
     fn group(&self) -> BTreeSet<VolumeName> {
         let group = self.data.iter().find_map(|data| match data {
             Data::Volume(name) => VolumeGroup::in_place(self.state, name).ok(),
@@ -102,10 +102,14 @@ impl<'a> Outage<'a> {
         let state = self.state;
         let is_declared =
             |name: &VolumeName| state.volumes.get(name).is_some_and(|volume| volume.spec.project_source().is_none());
-        let copies =
-            group.iter().rev().filter(|name| !self.is_as_sent(name)).filter_map(|name| Revert::select(state, name));
+        let is_lost = !state.node_is_ready(self.node);
+        let is_awaited =
+            |name: &VolumeName| self.data.iter().any(|data| matches!(data, Data::Volume(it) if *it == name));
+        // Only on a lost node does a revert continue without the volumes that it does not restore.
+        let helps = |name: &&VolumeName| !self.is_as_sent(name) && (is_lost || is_awaited(name));
+        let copies = group.iter().rev().filter(helps).filter_map(|name| Revert::select(state, name));
         copies
-            .filter(|copy| copy.node != *self.node || state.node_is_ready(self.node))
+            .filter(|copy| copy.node != *self.node || !is_lost)
             .max_by_key(|copy| (state.node_is_ready(&copy.node), copy.order(), is_declared(&copy.of)))
     }
 

@@ -230,8 +230,11 @@ fn not_restored(state: &ClusterState, revert: &Revert<'_>) -> Vec<String> {
         });
     }
     for (service, source) in &revert.lost.directories {
+        let is_in_project = state.services.get(service).is_some_and(|it| it.spec.project_sources.contains_key(source));
+        let alternative = if is_in_project { ", or add `x-send: true` to the mount and apply afterwards" } else { "" };
         warnings.push(format!(
-            "the files in {} stay on {from}: {service} gets what {to} has at that path, or else an empty directory",
+            "{} stays on {from}: {service} gets what {to} has at that path, or else an empty directory. If it needs \
+             the files, copy them there first{alternative}",
             source.display()
         ));
     }

@@ -33,7 +33,7 @@ pub(super) async fn declared(transport: &Transport, images: BTreeSet<String>) ->
 }
 
 /// The warning about one `VOLUME` of the image, if it puts data at risk.
-pub(super) fn risk(task: &TaskSpec, service: &ServicePlan, path: &str) -> Option<String> {
+pub(super) fn risk(task: &TaskSpec, service: &ServicePlan, path: &str, has_snapshots: bool) -> Option<String> {
     let is_global = service.slots.iter().any(|slot| matches!(slot.slot, Slot::Node(_)));
     let above = task.mounts.iter().filter(|mount| Path::new(path).starts_with(mount.target()));
     let hidden = match above.max_by_key(|mount| mount.target().components().count()) {
@@ -41,7 +41,7 @@ pub(super) fn risk(task: &TaskSpec, service: &ServicePlan, path: &str) -> Option
         Some(Mount::Volume { name: Some(name), .. }) => format!("volume {name}"),
         Some(Mount::Bind { source, read_only: false, .. }) => source.display().to_string(),
         // The controller has already warned, or the replica stays on its node anyway.
-        _ if !service.warnings.is_empty() || !service.volumes.is_empty() || is_global => return None,
+        _ if !service.warnings.is_empty() || !service.volumes.is_empty() || is_global || has_snapshots => return None,
         _ => {
             return Some(format!(
                 "the image's VOLUME {path} is an anonymous volume, which a replica leaves behind if its node stays \

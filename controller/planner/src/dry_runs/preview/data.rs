@@ -258,7 +258,8 @@ pub(super) fn warnings(state: &ClusterState, service: &Service, file: Option<&St
     let is_pinned = |volume: &Arc<Volume>| volume.spec.is_local();
     let left = state.local_data_warnings(service);
     let is_unpinned = moves && !volumes().any(is_pinned) && !spec.task.has_volume_templates();
-    if is_unpinned && left.is_empty() && service.has_anonymous_volumes() && spec.volume_pins.is_empty() {
+    let keeps_anonymous_volumes = !spec.volume_pins.is_empty() || service.snapshots.is_some();
+    if is_unpinned && left.is_empty() && service.has_anonymous_volumes() && !keeps_anonymous_volumes {
         warnings.push(format!(
             "a replica whose node is Down for {} minutes leaves behind its anonymous volumes; a named volume, or \
              `x-pin: true`, keeps it with its data",
