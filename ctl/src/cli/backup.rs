@@ -14,8 +14,8 @@ all from one moment. The stack keeps running: its containers are frozen only whi
 nodes need space for a temporary copy. If any data cannot be included, the backup names it and fails, unless you \
 exclude it. A failed backup does not replace FILE.
 
-The archive is a plain tar with checksums, and is not encrypted. It has no images, secrets or Compose file; \
-`rctl cluster backup` saves the cluster's state.
+The archive is a plain tar with checksums, and is not encrypted. It has the Compose file only if that is in a \
+bind mount, and no images or secrets; `rctl cluster backup` saves the cluster's state.
 
 Examples:
   rctl backup shop -o shop.tar

@@ -59,9 +59,13 @@ async fn back_up(
     let mut volumes = roster_client::volumes(options).await?;
     let mut services = plain::listed(&roster_client::control(options).await?, false).await?;
     services.retain(|view| view.id.stack == stack && view.one_off.is_none());
-    let present = items::list(&mut volumes, &stack).await?;
-    if present.is_empty() && services.is_empty() {
-        return Err(Error::NotFound(format!("there is no stack {stack}: `rctl services` lists them")));
+    let mut present = items::list(&mut volumes, &stack).await?;
+    if services.is_empty() {
+        present.extend(items::left_by_removal(&mut volumes, &stack).await?);
+        if present.is_empty() {
+            return Err(Error::NotFound(format!("there is no stack {stack}: `rctl services` lists them")));
+        }
+        notice::warn(&format!("stack {stack} is not deployed, so its bind mounts are unknown and not in the backup"));
     }
     let request = wire::BackupDataRequest {
         subject: Some(Subject::Stack(stack.to_string())),

@@ -7,7 +7,7 @@ mod survey;
 use std::io::{self, IsTerminal};
 
 use futures::{StreamExt, stream};
-use roster_backup::{Error as ArchiveError, Item, Location, Manifest};
+use roster_backup::{Error as ArchiveError, Item, Location, Manifest, MountPoint};
 use roster_client::{ConnectOptions, Volumes, owners};
 use roster_model::{report::ServiceView, units::Bytes};
 use roster_proto::wire::{self, import_volume_request::Part};
@@ -47,7 +47,8 @@ pub(super) async fn run(args: RestoreStack, options: &ConnectOptions) -> Result<
     let survey = Survey::take(manifest, &args, (&client, &mut volumes), options).await?;
     let steps = plan(&archive, &survey, &args.excluded.exclude, &mut volumes).await?;
     write_out(&describe(&archive, &steps))?;
-    warn_of_differences(&survey, &steps);
+    warn_of_differences(manifest, &survey, &steps);
+    warn_of_replaced_checkout(manifest, &steps);
     if args.dry_run || steps.is_empty() {
         return Ok(Outcome::Done);
     }
@@ -73,7 +74,12 @@ pub(super) async fn run(args: RestoreStack, options: &ConnectOptions) -> Result<
         let services = running.iter().map(|view| view.id.to_string()).collect();
         return start_stop::start_targets(services, args.waiting, options).await;
     }
-    let next = if survey.deployed.is_empty() { "rctl apply".to_owned() } else { format!("rctl start {stack}/") };
+    let next = match (survey.deployed.is_empty(), survey.mounts.specs.is_empty()) {
+        (false, _) => format!("rctl start {stack}/"),
+        (true, false) => "rctl apply".to_owned(),
+        // The directory's name may give the Compose file another stack.
+        (true, true) => format!("rctl apply -p {stack}"),
+    };
     write_out(&format!("`{next}` starts stack {stack} with this data\n")).map(|()| Outcome::Done)
 }
 
@@ -138,7 +144,7 @@ fn describe(Archive { name, manifest, .. }: &Archive, steps: &[Step]) -> String 
 }
 
 /// Names the stack's data that the restore leaves as it is, and restored volumes that the stack would not see.
-fn warn_of_differences(survey: &Survey, steps: &[Step]) {
+fn warn_of_differences(manifest: &Manifest, survey: &Survey, steps: &[Step]) {
     for (_, present) in survey.present.iter().filter(|(listed, _)| !listed.is_unwritten) {
         let replaces = |step: &Step| {
             let is_same_node = !present.is_per_node || step.node == present.node;
@@ -155,12 +161,35 @@ fn warn_of_differences(survey: &Survey, steps: &[Step]) {
         let mut mounted = survey.mounts.specs.values().flat_map(|spec| spec.task.volumes());
         // An apply finds a stored directory by its name.
         let is_found_later = |source: &Option<String>| source.is_some() && survey.deployed.is_empty();
-        if let Destination::Volume { name, project_source } = &step.destination
-            && !name.is_of_replica()
-            && !is_found_later(project_source)
-            && !mounted.any(|it| it.matches(name))
-        {
+        let Destination::Volume { name, project_source } = &step.destination else { continue };
+        // The target is unknown for a `VOLUME` of the image.
+        let may_be_mounted = |mount: &MountPoint| match (survey.mounts.specs.get(&mount.service), &mount.target) {
+            (Some(spec), Some(target)) => spec.task.mounts.iter().any(|present| present.target() == target),
+            (spec, _) => spec.is_some(),
+        };
+        let is_mounted = match name.is_of_replica() {
+            true => manifest.items[step.index].mounts.iter().any(may_be_mounted),
+            false => is_found_later(project_source) || mounted.any(|it| it.matches(name)),
+        };
+        if !is_mounted {
             notice::warn(&format!("no service of the stack mounts volume {name} now"));
+        }
+    }
+}
+
+/// With `.:/app`, the user's sources and Compose file are data of the stack.
+fn warn_of_replaced_checkout(manifest: &Manifest, steps: &[Step]) {
+    let Ok(current) = std::env::current_dir() else { return };
+    for step in steps {
+        if let Destination::HostPath(path) = &step.destination
+            && current.starts_with(path)
+        {
+            notice::warn(&format!(
+                "{} is your project's directory, so its sources and its Compose file return to that time too; \
+                 `--exclude {}` leaves it as it is",
+                path.display(),
+                manifest.items[step.index]
+            ));
         }
     }
 }

@@ -177,6 +177,29 @@ fn all_data_returns_on_the_same_host_and_on_a_new_cluster() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_restore_warns_of_the_checkout_and_of_data_that_is_no_longer_mounted() {
+    let (cluster, home) = (TestCluster::up(1, 1), tempfile::tempdir().unwrap());
+    let project = Project::new(&cluster, home.path());
+    let apply = |target: &str| {
+        let service = format!("{{image: roster-hello, init: true, command: sleep inf, volumes: ['.:/app', {target}]}}");
+        fs::write(project.checkout.join("compose.yaml"), format!("services: {{web: {service}}}")).unwrap();
+        project.ok(&["apply", "--settle=1s"]);
+    };
+    apply("/old");
+    project.ok(&["exec", "web", "touch", "/old/file"]);
+    project.ok(&["backup", "-o", "../shop.tar"]);
+    apply("/new");
+    let warnings = project.ok(&["restore", "--dry-run", "../shop.tar"]).stderr;
+    assert!(warnings.contains("mounts volume _shop_web.1_"), "{warnings}");
+    let checkout = project.checkout.to_string_lossy();
+    assert!(warnings.contains(&format!("`--exclude {checkout}`")), "{warnings}");
+    project.ok(&["restore", "--yes", "--settle=1s", "--exclude", &checkout, "../shop.tar"]);
+    assert!(fs::read_to_string(project.checkout.join("compose.yaml")).unwrap().contains("/new"));
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_lost_host_fails_a_backup_and_a_restore_replaces_it() {
     let home = tempfile::tempdir().unwrap();
     let cluster = TestCluster::up_with(2, 1, &programs(), |cluster| {
@@ -270,6 +293,7 @@ volumes: {data: {}}
     cluster.ok(&["volume", "import", "shop_second", &archive]);
     assert_eq!(owner(&cluster, "shop_second"), "h2", "an import prefers the node of the stack's other data");
     cluster.ok(&["rm", "shop"]);
+    assert_refused(&cluster, &["backup", "shop", "-o", &archive], "--exclude _shop_db.1_");
     drop(own_disk);
     cluster.down();
 }

@@ -53,8 +53,8 @@ pub(super) async fn find(api: &Api, earlier: &wire::EarlierStack) -> Result<wire
                  {stack} {number}`"
                 ),
                 None => format!(
-                    "stack {stack} has no snapshots from revision {number}, which need `x-snapshots` in its file; without \
-                 --data, only its services are rolled back"
+                    "stack {stack} has no snapshots from revision {number}, which need `x-snapshots` in its file and \
+                 never include bind mounts; without --data, only its services are rolled back"
                 ),
             },
         ));

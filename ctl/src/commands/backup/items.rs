@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, path::Path};
 
 use roster_backup::{Item, Location, MountPoint};
 use roster_client::Volumes;
-use roster_model::id::{InvalidId, NodeId, StackName};
+use roster_model::id::{InvalidId, NodeId, StackName, VolumeName};
 use roster_proto::wire;
 
 use crate::{commands::unknown, error::Error, render::table::clean};
@@ -13,6 +13,25 @@ use crate::{commands::unknown, error::Error, render::table::clean};
 pub(in crate::commands) async fn list(volumes: &mut Volumes, stack: &StackName) -> Result<Vec<wire::DataItem>, Error> {
     let listed = volumes.stack_data(wire::StackDataRequest { stack: stack.to_string() }).await;
     Ok(listed.map_err(|status| unknown(status, "back up and restore stacks"))?.into_inner().items)
+}
+
+/// The anonymous volumes of a stack that is not deployed. Without its services, nothing tells which of them are current.
+pub(super) async fn left_by_removal(volumes: &mut Volumes, stack: &StackName) -> Result<Vec<wire::DataItem>, Error> {
+    let obstacle = "it is anonymous, and its service was removed; apply the stack first, or export this volume";
+    let mut items = Vec::new();
+    for view in volumes.list(wire::ListVolumesRequest::default()).await?.into_inner().volumes {
+        let is_own =
+            VolumeName::new(view.name.as_str()).is_ok_and(|name| name.possible_owners().any(|id| id.stack == *stack));
+        for node in view.nodes.iter().filter(|_| is_own && view.services.is_empty()) {
+            let location = wire::DataLocation { volume: view.name.clone(), node: node.clone(), ..Default::default() };
+            items.push(wire::DataItem {
+                location: Some(location),
+                obstacle: Some(obstacle.to_owned()),
+                ..Default::default()
+            });
+        }
+    }
+    Ok(items)
 }
 
 pub(in crate::commands) fn parse(item: &wire::DataItem) -> Result<Item, Error> {

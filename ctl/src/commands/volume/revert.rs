@@ -52,8 +52,9 @@ pub(in crate::commands) fn effect(planned: &wire::VolumeMove) -> String {
     if planned.creates_volumes {
         return format!("This creates {volumes} on {} from {restored_copy}{reason}, which is {age} old.", planned.to);
     }
+    let time = if planned.volumes.len() > 1 { "the time of " } else { "" };
     format!(
-        "This returns {volumes} to {restored_copy}{reason}, which is {age} old. The present data stays on {from}, as another copy."
+        "This returns {volumes} to {time}{restored_copy}{reason}, which is {age} old. The present data stays on {from}, as another copy."
     )
 }
 
