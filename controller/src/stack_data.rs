@@ -258,7 +258,11 @@ impl<'a> Stack<'a> {
         if item.obstacle.is_some() {
             return Ok(Some(item));
         }
-        match inspect_path(self.broker, node, host_path, false).await.map(|content| content.kind()) {
+        let content = inspect_path(self.broker, node, host_path, false).await;
+        if let Ok(content) = &content {
+            item.resolved_path.clone_from(&content.resolved_path);
+        }
+        match content.map(|content| content.kind()) {
             Ok(PathKind::Special) => return Ok(None),
             Ok(PathKind::Missing) => {
                 let mut records = self.services.iter().filter_map(|service| service.directories.get(path));

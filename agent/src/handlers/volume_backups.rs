@@ -71,8 +71,9 @@ pub(super) async fn inspect_path(
             HostPath::File(resolved) => (Kind::File, Some(resolved)),
             HostPath::Special => (Kind::Special, None),
         };
+        let resolved_path = resolved.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
         let bytes = resolved.filter(|_| measure).map_or(Ok(0), |resolved| roster_sync::disk_usage(&resolved))?;
-        Ok::<_, Failure>(wire::HostPathContent { kind: kind.into(), bytes })
+        Ok::<_, Failure>(wire::HostPathContent { kind: kind.into(), bytes, resolved_path })
     });
     // The leader may have gone.
     _ = answers.send(output(Answer::PathContent(content.await?))).await;

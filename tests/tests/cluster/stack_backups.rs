@@ -177,11 +177,15 @@ fn all_data_returns_on_the_same_host_and_on_a_new_cluster() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_restore_warns_of_the_checkout_and_of_data_that_is_no_longer_mounted() {
+fn a_mounted_checkout_can_be_left_out_of_a_restore_of_the_data_that_it_links_to() {
     let (cluster, home) = (TestCluster::up(1, 1), tempfile::tempdir().unwrap());
     let project = Project::new(&cluster, home.path());
+    // The checkout has only a link to this data.
+    fs::create_dir(home.path().join("disk")).unwrap();
+    fs::write(home.path().join("disk/rows"), "on another disk").unwrap();
+    std::os::unix::fs::symlink(home.path().join("disk"), project.checkout.join("data")).unwrap();
     let apply = |target: &str| {
-        let service = format!("{{image: roster-hello, init: true, command: sleep inf, volumes: ['.:/app', {target}]}}");
+        let service = format!("{{image: roster-hello, init: true, command: sleep inf, volumes: ['.:/app', './data:/data', {target}]}}");
         fs::write(project.checkout.join("compose.yaml"), format!("services: {{web: {service}}}")).unwrap();
         project.ok(&["apply", "--settle=1s"]);
     };
@@ -189,12 +193,14 @@ fn a_restore_warns_of_the_checkout_and_of_data_that_is_no_longer_mounted() {
     project.ok(&["exec", "web", "touch", "/old/file"]);
     project.ok(&["backup", "-o", "../shop.tar"]);
     apply("/new");
+    fs::remove_file(home.path().join("disk/rows")).unwrap();
     let warnings = project.ok(&["restore", "--dry-run", "../shop.tar"]).stderr;
     assert!(warnings.contains("mounts volume _shop_web.1_"), "{warnings}");
     let checkout = project.checkout.to_string_lossy();
     assert!(warnings.contains(&format!("`--exclude {checkout}`")), "{warnings}");
     project.ok(&["restore", "--yes", "--settle=1s", "--exclude", &checkout, "../shop.tar"]);
     assert!(fs::read_to_string(project.checkout.join("compose.yaml")).unwrap().contains("/new"));
+    assert_eq!(project.ok(&["exec", "web", "cat", "/data/rows"]).stdout, "on another disk");
     cluster.down();
 }
 

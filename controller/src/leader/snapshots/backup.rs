@@ -234,10 +234,11 @@ fn title(item: &wire::DataItem) -> String {
     if volume.is_empty() { host_path } else { volume }
 }
 
-/// Whether the copy of `outer` contains the item.
+/// Whether the copy of `outer` contains the item. It has only the link if the item is a symlink to another place.
 fn is_inside(item: &wire::DataItem, outer: &wire::DataItem) -> bool {
-    let (Some(inner), Some(outer)) = (&item.location, &outer.location) else { return false };
-    let (inner_path, outer_path) = (Path::new(&inner.host_path), Path::new(&outer.host_path));
-    let is_same_node = inner.node == outer.node;
-    is_same_node && outer_path.is_absolute() && inner_path != outer_path && inner_path.starts_with(outer_path)
+    let is_below = |inner: &str, outer: &str| !outer.is_empty() && inner != outer && Path::new(inner).starts_with(outer);
+    let (Some(inner_location), Some(outer_location)) = (&item.location, &outer.location) else { return false };
+    inner_location.node == outer_location.node
+        && is_below(&inner_location.host_path, &outer_location.host_path)
+        && is_below(&item.resolved_path, &outer.resolved_path)
 }
