@@ -203,8 +203,15 @@ async fn await_no_writer(moves: &VolumeMoves, names: &[VolumeName]) -> Result<()
 pub(super) async fn rename(host: &HostHandlers, order: wire::RenameVolume) -> Result<(), Failure> {
     let (moves, from, to) = (host.runtime.volume_moves(), volume_name(order.from)?, volume_name(order.to)?);
     let missing = Failure::NotFound(format!("the data of {from} is missing"));
-    let found = blocking(move || moves.rename(&from, &to, Version(order.epoch), Version(order.new_epoch))).await?;
-    if found { Ok(()) } else { Err(missing) }
+    let anonymous = to.is_of_replica().then(|| to.clone());
+    if !blocking(move || moves.rename(&from, &to, Version(order.epoch), Version(order.new_epoch))).await? {
+        return Err(missing);
+    }
+    // A revert may precede the volume's service, and then only this label leads the replica here.
+    if let Some(name) = anonymous {
+        host.runtime.mark_restored(name).await?;
+    }
+    Ok(())
 }
 
 /// Ends the sender's thread when its request is dropped.

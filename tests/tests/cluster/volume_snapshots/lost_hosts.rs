@@ -222,3 +222,26 @@ fn the_snapshot_from_before_the_last_change_keeps_its_node_in_the_cluster() {
     assert_refused(&cluster, &["node", "rm", "h2"], "for `rctl rollback --data`");
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_replica_starts_where_a_revert_has_created_its_anonymous_volume() {
+    let cluster = TestCluster::up(2, 1);
+    let spec = format!("name: shop\nservices: {{db: {{{IDLE}, volumes: [/data]}}}}");
+    cluster.apply(&spec);
+    write(&cluster, "db", "saved", &["/data/rows"]);
+    let volume = cluster.ok(&["volume", "ls", "-q"]).trim().to_owned();
+    until_prints(&cluster, &["volume", "snapshot", &volume, "first"], "");
+    let snapshot = format!("anonymous{volume}.snapshot-first");
+    let holder = owner(&cluster, &snapshot);
+    cluster.ok(&["rm", "--volumes", "shop"]);
+
+    cluster.ok(&["volume", "revert", "--yes", &snapshot]);
+    // This service makes the other node the better one.
+    cluster.apply(&format!(
+        "name: other\nservices: {{busy: {{{IDLE}, deploy: {{placement: {{constraints: [node.hostname == {holder}]}}}}}}}}"
+    ));
+    cluster.apply(&spec);
+    assert_eq!(cluster.ok(&["exec", "shop/db", "cat", "/data/rows"]), "saved\n");
+    cluster.down();
+}
