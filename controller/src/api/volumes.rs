@@ -152,8 +152,8 @@ impl Volumes for Api {
             return Err(AskErrors(errors).into());
         }
         anonymous::forget(&self.cluster, &unrecorded).await?;
-        // With `force`, the data may have been lost, and the snapshots are all that is left of it.
-        if !force {
+        // The data may have been lost, or be on a node that is Down. The snapshots are then all that is left of it.
+        if !force && state.nodes.keys().all(|node| state.node_is_ready(node)) {
             anonymous::discard_snapshots(&self.cluster, &unrecorded).await?;
         }
         if !gone.is_empty() {

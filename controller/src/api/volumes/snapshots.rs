@@ -77,7 +77,8 @@ fn leftovers(state: &ClusterState, requested: &[&VolumeName], label: &str) -> Re
             && requested.iter().any(|name| copy.group.contains(*name))
     });
     let names = parts.iter().map(|copy| copy.name.clone()).collect_set();
-    if parts.iter().all(|copy| copy.of.is_of_replica() && !requested.contains(&&copy.of)) {
+    let has_data = |name: &VolumeName| state.owner_of(name).is_ok_and(|(node, _)| state.node_is_ready(node));
+    if parts.iter().all(|copy| copy.of.is_of_replica() && !requested.contains(&&copy.of) && has_data(&copy.of)) {
         return Ok(names);
     }
     let names = Vec::from_iter(names.iter().map(VolumeName::as_str)).join(" ");
