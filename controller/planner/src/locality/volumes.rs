@@ -79,8 +79,11 @@ fn pinning_node<'a>(state: &'a ClusterState, service: &Service, volume: &Replica
     (!is_given_up || volume.pin() == Some(true)).then_some(id)
 }
 
+/// A snapshot does not count once the user has given up one of its named volumes, in order to start empty.
 fn has_snapshot_elsewhere(state: &ClusterState, volume: &VolumeName, node: &NodeId) -> bool {
-    state.copies_of(volume).any(|copy| copy.reason.is_snapshot() && copy.is_restorable() && copy.node != *node)
+    let is_given_up = |name: &VolumeName| !name.is_of_replica() && state.is_unplaced(name);
+    let mut snapshots = state.copies_of(volume).filter(|copy| copy.reason.is_snapshot() && copy.is_restorable());
+    snapshots.any(|copy| copy.node != *node && !copy.group.iter().any(is_given_up))
 }
 
 /// Whether the service's replicas may be pinned to different nodes.
