@@ -1,6 +1,6 @@
 //! Finds the snapshots with the data that a stack had at the end of a revision, for `rctl rollback --data`.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::PathBuf};
 
 use roster_controller_core::state::{ClusterState, History};
 use roster_controller_planner::Revert;
@@ -33,14 +33,20 @@ pub(super) async fn find(api: &Api, earlier: &wire::EarlierStack) -> Result<wire
     let revision = history.and_then(|history| history.revisions.iter().find(|revision| revision.number == number));
     let began = revision.map(|revision| revision.at).unwrap_or_default();
     let mut response = wire::RevisionSnapshotsResponse { revision: number, ..Default::default() };
-    let (volumes, mut covered) = (volumes_with_data(&state, &stack), BTreeSet::new());
+    let volumes = volumes_with_data(&state, &stack);
+    let mut covered: BTreeSet<&VolumeName> = BTreeSet::new();
+    let mut lost_sources: BTreeSet<PathBuf> = BTreeSet::new();
     for &name in &volumes {
         if !covered.contains(name)
             && let Some(copy) =
                 state.copies_of(name).find(|copy| copy.is_restorable() && copy.revisions.contains(&began))
         {
             response.snapshots.push(copy.name.to_string());
-            covered.extend(Revert::new(&state, copy).map_err(not_reverted)?.copies.into_keys());
+            let revert = Revert::new(&state, copy).map_err(not_reverted)?;
+            covered.extend(revert.copies.into_keys());
+            // What stays on a lost node does not keep its data, and the revert names it.
+            covered.extend(volumes.iter().copied().filter(|name| revert.lost.volumes.contains(*name)));
+            lost_sources.extend(revert.lost.directories.into_iter().map(|(_, source)| source));
         }
     }
     if response.snapshots.is_empty() {
@@ -61,7 +67,7 @@ pub(super) async fn find(api: &Api, earlier: &wire::EarlierStack) -> Result<wire
     }
     response.other_volumes = volumes.difference(&covered).map(ToString::to_string).collect();
     let sources = stack.services.values().flat_map(|service| service.task.writable_sources()).collect_set();
-    response.bind_mounts = sources.into_iter().map(|source| source.display().to_string()).collect();
+    response.bind_mounts = sources.into_iter().filter(|source| !lost_sources.contains(*source)).map(|source| source.display().to_string()).collect();
     Ok(response)
 }
 
