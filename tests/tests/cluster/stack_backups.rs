@@ -185,7 +185,9 @@ fn a_mounted_checkout_can_be_left_out_of_a_restore_of_the_data_that_it_links_to(
     fs::write(home.path().join("disk/rows"), "on another disk").unwrap();
     std::os::unix::fs::symlink(home.path().join("disk"), project.checkout.join("data")).unwrap();
     let apply = |target: &str| {
-        let service = format!("{{image: roster-hello, init: true, command: sleep inf, volumes: ['.:/app', './data:/data', {target}]}}");
+        let service = format!(
+            "{{image: roster-hello, init: true, command: sleep inf, volumes: ['.:/app', './data:/data', {target}]}}"
+        );
         fs::write(project.checkout.join("compose.yaml"), format!("services: {{web: {service}}}")).unwrap();
         project.ok(&["apply", "--settle=1s"]);
     };

@@ -67,7 +67,11 @@ pub(super) async fn find(api: &Api, earlier: &wire::EarlierStack) -> Result<wire
     }
     response.other_volumes = volumes.difference(&covered).map(ToString::to_string).collect();
     let sources = stack.services.values().flat_map(|service| service.task.writable_sources()).collect_set();
-    response.bind_mounts = sources.into_iter().filter(|source| !lost_sources.contains(*source)).map(|source| source.display().to_string()).collect();
+    response.bind_mounts = sources
+        .into_iter()
+        .filter(|source| !lost_sources.contains(*source))
+        .map(|source| source.display().to_string())
+        .collect();
     Ok(response)
 }
 

@@ -236,7 +236,8 @@ fn title(item: &wire::DataItem) -> String {
 
 /// Whether the copy of `outer` contains the item. It has only the link if the item is a symlink to another place.
 fn is_inside(item: &wire::DataItem, outer: &wire::DataItem) -> bool {
-    let is_below = |inner: &str, outer: &str| !outer.is_empty() && inner != outer && Path::new(inner).starts_with(outer);
+    let is_below =
+        |inner: &str, outer: &str| !outer.is_empty() && inner != outer && Path::new(inner).starts_with(outer);
     let (Some(inner_location), Some(outer_location)) = (&item.location, &outer.location) else { return false };
     inner_location.node == outer_location.node
         && is_below(&inner_location.host_path, &outer_location.host_path)
