@@ -97,7 +97,7 @@ impl<'a> Outage<'a> {
         adoptions
     }
 
-    /// Of the copies from one moment, that of the volume whose name users know best.
+    /// The newest reachable copy. Among copies from one moment, it prefers a volume that the Compose file declares.
     fn best_copy(&self, group: &BTreeSet<VolumeName>) -> Option<&'a VolumeCopy> {
         let state = self.state;
         let is_declared =
