@@ -11,6 +11,7 @@ use roster_model::{
     image::ImageName,
 };
 use roster_proto::wire::{self, foreign_object::Kind};
+use roster_tls::Role;
 use tonic::Status;
 
 use super::{filter::Selection, plain};
@@ -64,7 +65,8 @@ pub(super) fn list(
             project: history.project_of(caller).map(str::to_owned),
         });
     }
-    Ok(wire::StackOwnersResponse { stacks, foreign_objects: selected.foreign_objects })
+    let is_viewer = caller.split_once('/').is_some_and(|(role, _)| role == Role::Viewer.as_str());
+    Ok(wire::StackOwnersResponse { stacks, foreign_objects: selected.foreign_objects, is_viewer })
 }
 
 /// What a request's names refer to. Unknown and ambiguous names are skipped: the command itself reports them.

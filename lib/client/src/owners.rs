@@ -40,7 +40,11 @@ pub async fn warnings(
     }
     // A controller of an earlier release knows only these fields, and returns all stacks if they are empty.
     let selects_stacks = [&request.targets, &request.services, &request.volumes].iter().any(|names| !names.is_empty());
-    let StackOwnersResponse { stacks, mut foreign_objects } = list(client, request).await?;
+    let StackOwnersResponse { stacks, mut foreign_objects, is_viewer } = list(client, request).await?;
+    // A viewer's command is refused whatever the answer to a question would be.
+    if is_viewer {
+        return Ok(warnings);
+    }
     for StackOwner { stack, user, is_foreign, project: earlier } in stacks.into_iter().filter(|_| selects_stacks) {
         let warning = match (earlier, project) {
             _ if is_foreign => format!("stack {stack} was last applied by {user}, and never by you"),

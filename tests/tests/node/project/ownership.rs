@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::IDLE;
 use crate::live::terminal::Terminal;
 
-/// Ann and Ben, who each have a directory with the same Compose file.
+/// The operators Ann and Ben and the viewer Val, who each have a directory with the same Compose file.
 struct Users<'a> {
     cluster: &'a TestCluster,
     home: TempDir,
@@ -25,9 +25,9 @@ impl<'a> Users<'a> {
         let compose = format!(
             "name: app\nservices: {{web: {{image: roster-hello, volumes: ['data:/data'], {IDLE}}}}}\nvolumes: {{data: {{}}}}"
         );
-        for user in ["ann", "ben"] {
+        for (user, role) in [("ann", "operator"), ("ben", "operator"), ("val", "viewer")] {
             let directory = home.path().join(user);
-            cluster.ok(&["user", "add", user, "--role=operator", "--out", &directory.join("key").to_string_lossy()]);
+            cluster.ok(&["user", "add", user, "--role", role, "--out", &directory.join("key").to_string_lossy()]);
             fs::write(directory.join("compose.yaml"), &compose).unwrap();
             fs::write(directory.join("Dockerfile"), format!("FROM roster-hello\nENV AUTHOR={user}\n")).unwrap();
         }
@@ -79,6 +79,7 @@ fn no_command_changes_another_user_s_stack_without_a_question() {
     assert!(!script("ann", "services").stdout.contains("USER"));
     let task = script("ann", "ps -q").stdout;
     let by_id = format!("kill {}", task.trim());
+    script("ann", "backup -o ../ben/app.tar");
     for line in [
         "apply",
         "rollback",
@@ -113,6 +114,9 @@ fn no_command_changes_another_user_s_stack_without_a_question() {
         "volume snapshot app_data",
         "rollback --data",
         "rollback app/",
+        "backup -o copy.tar",
+        "restore app.tar",
+        "restore --yes app.tar",
         "run --rm -v app_data:/data roster-hello true",
         "create --mount type=volume,source=app_data,target=/data roster-hello",
     ] {
@@ -121,6 +125,13 @@ fn no_command_changes_another_user_s_stack_without_a_question() {
     assert_eq!(answer("ann", "apply ../ben/compose.yaml", "from another project", b"\n"), Some(1));
     assert!(script("ben", "exec web true").stderr.contains("set COMPOSE_PROJECT_NAME=NAME"));
     assert!(!cluster.ok(&["events"]).contains("/ben"));
+
+    // A viewer is refused without a question: nobody types an answer here.
+    for line in ["scale web=2", "apply", "exec web true", "volume snapshot app_data"] {
+        let mut terminal = Terminal::start(users.command("val", line), 24, 200);
+        terminal.until("viewer");
+        assert_eq!(terminal.rctl.code(), Some(1), "{line}");
+    }
 
     // After following the advice, every command means the user's own stack.
     fs::write(users.home.path().join("ben/.env"), "COMPOSE_PROJECT_NAME=own").unwrap();

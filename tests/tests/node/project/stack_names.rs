@@ -51,8 +51,12 @@ fn every_command_takes_a_stack_with_a_slash() {
     for line in ["logs app/", "incidents app/", "stats --since 1H app/", "rebalance --dry-run app/"] {
         project.ok(line);
     }
+    project.ok("backup app/ -o app.tar");
+    assert!(project.ok("restore --dry-run -p app/ app.tar").contains("app_data"));
     // A service's name does not become a stack's.
-    for command in ["ps", "services", "history", "events", "inspect --compose", "rollout status", "stop", "rm"] {
+    let commands =
+        ["ps", "services", "history", "events", "inspect --compose", "rollout status", "backup -o b.tar", "stop", "rm"];
+    for command in commands {
         assert_eq!(project.rctl(&format!("{command} store/")).code, 1, "{command}");
     }
     assert!(!project.ok("ps app -o json").contains("store"));
