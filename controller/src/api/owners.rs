@@ -7,6 +7,7 @@ use roster_controller_core::{
     state::{ClusterState, Owner, Service},
 };
 use roster_model::{
+    collect::CollectBTree,
     id::{StackName, VolumeName},
     image::ImageName,
 };
@@ -35,8 +36,16 @@ pub(super) fn list(
     request: &wire::StackOwnersRequest,
     caller: &str,
 ) -> Result<wire::StackOwnersResponse, Status> {
-    let wire::StackOwnersRequest { targets, services, volumes, containers, images, service_images, removed_stacks } =
-        request;
+    let wire::StackOwnersRequest {
+        targets,
+        services,
+        volumes,
+        containers,
+        images,
+        service_images,
+        removed_stacks,
+        writable_volumes,
+    } = request;
     // A prune names all unused volumes, which take no search.
     let searched: usize =
         [targets, services, containers, images, service_images, removed_stacks].map(Vec::len).iter().sum();
@@ -44,7 +53,7 @@ pub(super) fn list(
         return Err(Status::invalid_argument(format!("up to {MAX_NAMES} names can be given at once")));
     }
     let mut selected = Selected { state, caller, stacks: BTreeSet::new(), foreign_objects: Vec::new() };
-    if searched == 0 && volumes.is_empty() {
+    if searched == 0 && volumes.is_empty() && writable_volumes.is_none() {
         selected.stacks.extend(state.history.keys().cloned());
     }
     targets.iter().for_each(|name| selected.add_target(name));
@@ -52,6 +61,7 @@ pub(super) fn list(
     containers.iter().for_each(|name| selected.add_container(name));
     volumes.iter().filter_map(|name| name.parse().ok()).for_each(|name| selected.add_volume(&name));
     removed_stacks.iter().for_each(|stack| selected.add_left_volumes(stack));
+    writable_volumes.iter().for_each(|writable| selected.add_newly_writable(writable));
     images.iter().for_each(|reference| selected.add_image(reference));
     service_images.iter().for_each(|name| selected.add_service_image(name));
 
@@ -137,6 +147,19 @@ impl Selected<'_> {
         for volume in state.volumes.values().filter(|volume| volume.stack.as_ref() == Some(&stack)) {
             if !volume.is_as_sent && !volume.all_nodes().is_empty() {
                 self.add_volume(&volume.name);
+            }
+        }
+    }
+
+    /// A volume that the stack shares with its owner's consent must not cause a question at every apply.
+    fn add_newly_writable(&mut self, wire::StackVolumes { stack, volumes }: &wire::StackVolumes) {
+        let deployed = self.state.services.values().filter(|service| service.id.stack.as_str() == stack);
+        let written = deployed.flat_map(|service| service.spec.task.writable_volumes()).collect_set();
+        for name in volumes {
+            if let Ok(name) = name.parse::<VolumeName>()
+                && !written.contains(&name)
+            {
+                self.add_volume(&name);
             }
         }
     }

@@ -58,6 +58,7 @@ pub(super) fn warn(warnings: &BTreeMap<String, String>, project: Option<&str>) {
 /// The check for an apply. It is repeated after each plan, because another user may create the stack during a build.
 pub(super) struct ApplyGuard {
     stack: String,
+    selected: StackOwnersRequest,
     pub(super) project: String,
     pub(super) is_confirmed: bool,
     /// Why `project` is only the directory.
@@ -71,7 +72,8 @@ impl ApplyGuard {
             Ok(project) => (project, None),
             Err(error) => (project_id::from_directory(&loaded.directory), Some(error)),
         };
-        Self { stack: loaded.stack.name.to_string(), project, is_confirmed: false, git_error }
+        let selected = owners::for_file(&loaded.stack);
+        Self { stack: loaded.stack.name.to_string(), selected, project, is_confirmed: false, git_error }
     }
 
     pub(super) async fn confirm(&mut self, client: &Client) -> Result<(), Error> {
@@ -97,13 +99,19 @@ impl ApplyGuard {
     }
 
     async fn warnings(&self, client: &Client) -> Result<BTreeMap<String, String>, Error> {
-        let warnings = owners::warnings(client, owners::for_apply(&self.stack), Some(&self.project)).await?;
+        let warnings = owners::warnings(client, self.selected.clone(), Some(&self.project)).await?;
         if warnings.is_empty() {
             return Ok(warnings);
         }
-        if !warnings.contains_key(&self.stack) {
-            let (stack, volumes) = (&self.stack, Vec::from_iter(warnings.into_values()).join(", "));
-            return Ok([(stack.clone(), format!("stack {stack} would get another user's data: {volumes}"))].into());
+        let stack = &self.stack;
+        if !warnings.contains_key(stack) {
+            // Only then does the advice to rename the stack help, which `warn` gives for this key.
+            let prefix = format!("volume {stack}_");
+            let is_named_after_stack = warnings.keys().all(|object| object.starts_with(&prefix));
+            let objects = Vec::from_iter(warnings.keys().map(String::as_str)).join(", ");
+            let key = if is_named_after_stack { stack.clone() } else { objects };
+            let reasons = Vec::from_iter(warnings.into_values()).join(", ");
+            return Ok([(key, format!("stack {stack} would get another user's data: {reasons}"))].into());
         }
         if let Some(error) = &self.git_error {
             notice::note(&format!("this project is identified by its directory, and not by its Git remote: {error}"));

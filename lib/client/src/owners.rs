@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use roster_model::collect::CollectBTree;
+use roster_model::{collect::CollectBTree, spec::StackSpec};
 use roster_proto::wire::{
-    ForeignObject, ListImagesRequest, StackOwner, StackOwnersRequest, StackOwnersResponse, foreign_object::Kind,
+    ForeignObject, ListImagesRequest, StackOwner, StackOwnersRequest, StackOwnersResponse, StackVolumes,
+    foreign_object::Kind,
 };
 use tonic::{Code, Status};
 
@@ -21,6 +22,14 @@ pub fn by_stack(stack: &str) -> StackOwnersRequest {
 /// The stack, or the volumes that an apply would take over from a removed stack of that name.
 pub fn for_apply(stack: &str) -> StackOwnersRequest {
     StackOwnersRequest { removed_stacks: vec![stack.to_owned()], ..by_stack(stack) }
+}
+
+/// Like [`for_apply`], and the volumes that the file's services write to.
+pub fn for_file(stack: &StackSpec) -> StackOwnersRequest {
+    let writable = stack.services.values().flat_map(|service| service.task.writable_volumes()).collect_set();
+    let volumes = writable.into_iter().map(ToString::to_string).collect();
+    let writable_volumes = Some(StackVolumes { stack: stack.name.to_string(), volumes });
+    StackOwnersRequest { writable_volumes, ..for_apply(stack.name.as_str()) }
 }
 
 pub fn by_images(images: Vec<String>) -> StackOwnersRequest {

@@ -152,6 +152,40 @@ fn no_command_changes_another_user_s_stack_without_a_question() {
 
 #[test]
 #[ignore = "needs root"]
+fn an_apply_asks_once_before_it_writes_to_another_user_s_volume() {
+    let cluster = TestCluster::up(1, 1);
+    let users = Users::add(&cluster);
+    users.script("ann", "apply", 0);
+    users.script("ann", "volume create notes", 0);
+    let write_file = |mount: &str, volume: &str| {
+        let compose = format!(
+            "name: own\nservices: {{web: {{image: roster-hello, volumes: ['{mount}'], {IDLE}}}}}\nvolumes: {{shared: {volume}}}"
+        );
+        fs::write(users.home.path().join("ben/compose.yaml"), compose).unwrap();
+    };
+    for (volume, reason) in [
+        ("{name: app_data, external: true}", "last applied by ann"),
+        ("{name: notes, external: true}", "created by ann"),
+        ("{name: notes}", "created by ann"),
+    ] {
+        write_file("shared:/data", volume);
+        assert_eq!(users.answer("ben", "apply", "[y/N]", reason, b"\n"), Some(1), "{volume}");
+    }
+    assert_eq!(users.script("ben", "services -q", 0).stdout.lines().count(), 1);
+
+    write_file("shared:/data:ro", "{name: notes, external: true}");
+    assert!(!users.script("ben", "apply", 0).stderr.contains("another user"));
+    write_file("shared:/data", "{name: notes, external: true}");
+    let warned = users.script("ben", "apply", 0).stderr;
+    assert!(warned.contains("another user") && !warned.contains("COMPOSE_PROJECT_NAME"), "{warned}");
+    assert!(!users.script("ben", "apply", 0).stderr.contains("another user"));
+    cluster.ok(&["rm", "-v", "app", "own"]);
+    cluster.ok(&["volume", "rm", "notes"]);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn containers_volumes_and_tags_belong_to_their_creators() {
     let cluster = TestCluster::up(1, 1);
     let users = Users::add(&cluster);
