@@ -140,6 +140,8 @@ pub struct Loaded {
     pub sent: Vec<SentMount>,
     /// The bind mounts for which rctl decides how their files get to the nodes. Some may be in `sent` too.
     pub project_mounts: Vec<ProjectMount>,
+    /// The top-level `x-snapshots` is invalid. A warning says so, and `stack` has no policy.
+    pub ignores_snapshots: bool,
     /// The project directory: the base of relative paths.
     pub directory: PathBuf,
     pub warnings: Vec<Problem>,
@@ -177,15 +179,9 @@ pub fn resolve(files: &[impl AsRef<Path>], options: &Options) -> Result<Resolved
 /// All errors in the files and in those they refer to, along with the warnings.
 pub fn load(files: &[impl AsRef<Path>], options: &Options) -> Result<Loaded, Problems> {
     let mut diagnostics = Diagnostics::default();
-    let read = given(files, options, &mut diagnostics).and_then(|given| {
-        let directory = given.directory.clone();
-        Some((read(given, options, &mut diagnostics)?, directory))
-    });
-    let (
-        ((stack, Images { builds, settled, always_pulled, with_platform, sent, project_mounts }), directory),
-        warnings,
-    ) = diagnostics.finish(read)?;
-    Ok(Loaded { stack, builds, settled, always_pulled, with_platform, sent, project_mounts, directory, warnings })
+    let read = given(files, options, &mut diagnostics).and_then(|given| read(given, options, &mut diagnostics));
+    let (loaded, warnings) = diagnostics.finish(read)?;
+    Ok(Loaded { warnings, ..loaded })
 }
 
 /// Loads a Compose file that a program has generated. Paths are relative to `directory`, whose `.env` is not read.
@@ -202,7 +198,7 @@ pub fn load_text(stack: &StackName, text: &str, directory: PathBuf) -> Result<(S
     };
     let given = Given { files: vec![(Source::new(stack.as_str(), text), None)], directory, variables: BTreeMap::new() };
     let read = read(given, &options, &mut diagnostics);
-    diagnostics.finish(read).map(|((stack, _), warnings)| (stack, warnings))
+    diagnostics.finish(read).map(|(loaded, warnings)| (loaded.stack, warnings))
 }
 
 /// Loads a Compose file as if it had been read from standard input.
@@ -212,12 +208,11 @@ pub fn load_text(stack: &StackName, text: &str, directory: PathBuf) -> Result<(S
 pub fn load_input(name: &str, text: String, directory: PathBuf, options: &Options) -> Result<Loaded, Problems> {
     let mut diagnostics = Diagnostics::default();
     let read = files::source(name.to_owned(), Ok(text.into_bytes()), &mut diagnostics).and_then(|source| {
-        let given = Given { files: vec![(source, None)], directory: directory.clone(), variables: BTreeMap::new() };
+        let given = Given { files: vec![(source, None)], directory, variables: BTreeMap::new() };
         read(given, options, &mut diagnostics)
     });
-    let ((stack, Images { builds, settled, always_pulled, with_platform, sent, project_mounts }), warnings) =
-        diagnostics.finish(read)?;
-    Ok(Loaded { stack, builds, settled, always_pulled, with_platform, sent, project_mounts, directory, warnings })
+    let (loaded, warnings) = diagnostics.finish(read)?;
+    Ok(Loaded { warnings, ..loaded })
 }
 
 /// Splits a command line into a program and its arguments, by shell quoting rules.
@@ -306,8 +301,24 @@ struct Images {
     project_mounts: Vec<ProjectMount>,
 }
 
-fn read(given: Given, options: &Options, diagnostics: &mut Diagnostics) -> Option<(StackSpec, Images)> {
-    stack(&model(given, options, diagnostics)?, options, diagnostics)
+/// The warnings remain in `diagnostics`.
+fn read(given: Given, options: &Options, diagnostics: &mut Diagnostics) -> Option<Loaded> {
+    let directory = given.directory.clone();
+    let model = model(given, options, diagnostics)?;
+    let (stack, images) = stack(&model, options, diagnostics)?;
+    let Images { builds, settled, always_pulled, with_platform, sent, project_mounts } = images;
+    Some(Loaded {
+        ignores_snapshots: stack.snapshots.is_none() && snapshots::request(&model.root).is_some(),
+        stack,
+        builds,
+        settled,
+        always_pulled,
+        with_platform,
+        sent,
+        project_mounts,
+        directory,
+        warnings: Vec::new(),
+    })
 }
 
 fn stack(model: &Model, options: &Options, diagnostics: &mut Diagnostics) -> Option<(StackSpec, Images)> {

@@ -43,7 +43,7 @@ pub(super) fn read_with(text: &str, environment: &[(&str, &str)]) -> Result<(Sta
     let options = Options { environment, ..Options::default() };
     let mut diagnostics = Diagnostics::default();
     let read = read(in_folder("/srv/shop", text), &options, &mut diagnostics);
-    diagnostics.finish(read.map(|(stack, _)| stack))
+    diagnostics.finish(read.map(|loaded| loaded.stack))
 }
 
 /// Reads one service with this body, which must cause no errors or warnings.
@@ -251,7 +251,7 @@ fn the_stack_is_named_by_option_then_environment_then_key_then_folder() {
         let options = Options { project_name: option.map(str::to_owned), environment, ..Options::default() };
         let mut diagnostics = Diagnostics::default();
         let stack = read(in_folder("/srv/_My Shop.d", text), &options, &mut diagnostics);
-        let ((stack, _), _) = diagnostics.finish(stack).unwrap_or_else(|problems| panic!("{problems}"));
+        let (Loaded { stack, .. }, _) = diagnostics.finish(stack).unwrap_or_else(|problems| panic!("{problems}"));
         let hostname = stack.services.values().next().and_then(|service| service.task.hostname.clone());
         assert!(hostname.is_none_or(|hostname| hostname == stack.name.as_str()));
         stack.name.to_string()

@@ -106,6 +106,9 @@ impl Observer for Review<'_> {
     type Error = Error;
 
     async fn review(&mut self, wanted: &Wanted, plan: &StackPlan) -> Result<(), Error> {
+        if let Some(file) = self.file {
+            data_risks::check_snapshots(file, plan)?;
+        }
         self.check_file_and_owner(plan).await?;
         if matches!(wanted, Wanted::Earlier(_)) && !self.has_warned {
             warn_of_rollback(plan);

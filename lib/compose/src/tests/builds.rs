@@ -6,7 +6,7 @@ use roster_model::spec::{ExtraHost, HostAddress, KernelSettings, NetworkMode, Ul
 
 use super::in_folder;
 use crate::{
-    Options,
+    Loaded, Options,
     build_spec::{BuildSpec, Dockerfile, Named},
     problem::Diagnostics,
     read,
@@ -18,9 +18,9 @@ fn built(service: &str) -> Result<(String, BuildSpec), String> {
     let mut diagnostics = Diagnostics::default();
     let text = format!("name: shop\nservices:\n  web:\n    {service}\n");
     let read = read(in_folder("/srv/shop", &text), &options, &mut diagnostics);
-    let ((stack, images), _) = diagnostics.finish(read).map_err(|problems| problems.to_string())?;
+    let (Loaded { stack, builds, .. }, _) = diagnostics.finish(read).map_err(|problems| problems.to_string())?;
     let image = stack.services.values().next().map(|service| service.task.image.clone()).expect("one service");
-    Ok((image, images.builds.into_values().next().expect("it is built")))
+    Ok((image, builds.into_values().next().expect("it is built")))
 }
 
 fn pairs(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
@@ -75,10 +75,10 @@ fn steps_get_what_the_file_gives_them() {
     let options = Options { environment: [("TOKEN".to_owned(), "t".to_owned())].into(), ..Options::default() };
     let mut diagnostics = Diagnostics::default();
     let read = read(in_folder(directory.path().to_str().expect("text"), text), &options, &mut diagnostics);
-    let ((_, images), _) = diagnostics.finish(read).expect("a good file");
-    let order = crate::build_spec::in_order(&images.builds).expect("no circle");
+    let (Loaded { builds, .. }, _) = diagnostics.finish(read).expect("a good file");
+    let order = crate::build_spec::in_order(&builds).expect("no circle");
     assert_eq!(order.iter().map(|name| name.as_str()).collect::<Vec<_>>(), ["base", "web"]);
-    let recipe = &images.builds[order[1]];
+    let recipe = &builds[order[1]];
     let image = |name: &str| Named::Image(name.to_owned());
     let docs = directory.path().parent().expect("one").join("docs");
     let contexts = [

@@ -46,3 +46,27 @@ fn each_kind_of_apply_leaves_a_snapshot_for_a_rollback() {
     }
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn an_invalid_interval_does_not_turn_off_snapshots() {
+    let cluster = Cluster::start();
+    let compose =
+        |interval| format!("name: p\nx-snapshots: {interval}\nservices: {{web: {{image: roster-hello, {IDLE}}}}}");
+    // Without snapshots, the key may be another tool's.
+    let project = Project::new(&cluster, &compose("weekly"));
+    project.ok("apply");
+    project.write("compose.yaml", &compose("daily"));
+    project.ok("apply");
+
+    project.write("compose.yaml", &compose("weekly"));
+    assert_eq!(project.rctl("apply").code, 1);
+    project.write("compose.yaml", &compose("daily"));
+    assert_eq!(project.rctl("plan").code, 0);
+
+    project.write("compose.yaml", &compose("false"));
+    assert_eq!(project.rctl("plan").code, 2);
+    project.ok("apply");
+    project.ok("rm p");
+    cluster.down();
+}
