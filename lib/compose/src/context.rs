@@ -114,6 +114,21 @@ impl<'a> Context<'a> {
         Some(Fields { entries: known })
     }
 
+    /// Reports an entry of `services` or `volumes` that is one of Roster's keys with the wrong indentation, and returns
+    /// whether it is. A real service or volume with such a name has some of the keys of its `section`.
+    pub(super) fn report_if_extension(&mut self, entry: &Entry, section: &Section) -> bool {
+        let Some(extension) = extensions::by_key(&entry.key) else { return false };
+        if entry.value.is_null()
+            || entry.value.is_empty()
+            || section.known.iter().any(|key| entry.value.entry(key).is_some())
+        {
+            return false;
+        }
+        let message = format!("`{}` is indented like the name of {}", entry.key, section.name);
+        self.error(entry.key_span, message).help(extension.placement());
+        true
+    }
+
     /// Reports an `x-` key that looks like one of Roster's, but that the section does not list.
     fn report_if_meant_for_roster(&mut self, entry: &Entry, section: &Section) {
         let Some(intended) = extensions::intended(&entry.key, section) else { return };

@@ -431,6 +431,9 @@ fn services(
     let mut images = Images::default();
     let mut binds = Vec::new();
     for entry in entries {
+        if context.report_if_extension(entry, &keys::SERVICE) {
+            continue;
+        }
         let name = ServiceName::new(entry.key.as_str()).map_err(|invalid| {
             let message = format!("the service name {} is not allowed", quoted(&entry.key));
             context.error(entry.key_span, message).help(invalid.rule);

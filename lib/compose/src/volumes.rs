@@ -159,6 +159,9 @@ fn volume(
             VolumeSpec { snapshots, ..VolumeSpec::default() },
         ));
     }
+    if context.report_if_extension(entry, &NAMED_VOLUME) {
+        return None;
+    }
     let fields = context.fields(&entry.value, &NAMED_VOLUME)?;
     let (external, old_name) = external(context, &fields);
     let (span, name) = match fields.get("name").map(|node| (node.span, context.word(node, "name"))) {

@@ -51,12 +51,18 @@ const MIN_DISTINCTIVE_LENGTH: usize = 6;
 impl Extension {
     /// The hint for a key in `section` that should have been this one.
     pub(crate) fn advice(&self, section: &Section) -> String {
-        let Self { key, place, example } = self;
+        let Self { key, example, .. } = self;
         if section.known.contains(key) {
             format!("did you mean `{key}`? For example: `{key}: {example}`")
         } else {
-            format!("`{key}` belongs {place}. For example: `{key}: {example}`")
+            self.placement()
         }
+    }
+
+    /// The hint for this key in a wrong place.
+    pub(crate) fn placement(&self) -> String {
+        let Self { key, place, example } = self;
+        format!("`{key}` belongs {place}. For example: `{key}: {example}`")
     }
 
     /// The key without `x-`.
@@ -69,7 +75,7 @@ fn without_prefix(key: &str) -> &str {
     ["x-", "x_", "X-", "X_"].into_iter().find_map(|prefix| key.strip_prefix(prefix)).unwrap_or(key)
 }
 
-fn by_key(key: &str) -> Option<&'static Extension> {
+pub(crate) fn by_key(key: &str) -> Option<&'static Extension> {
     EXTENSIONS.iter().find(|extension| extension.key == key)
 }
 

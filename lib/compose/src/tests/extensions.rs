@@ -57,6 +57,25 @@ fn a_key_without_its_prefix_is_an_error_that_names_the_right_one() {
 }
 
 #[test]
+fn a_key_that_is_indented_like_a_service_or_volume_is_an_error_with_its_place() {
+    let cases = [
+        ("  x-autoscale: {min: 1, max: 3}", "x-autoscale"),
+        ("  x-readiness: {test: 'true'}", "x-readiness"),
+        ("  x-route: http://a.example", "x-route"),
+        ("volumes:\n  data:\n  x-snapshots: 1h", "x-snapshots"),
+        ("volumes:\n  data:\n  x-snapshots: {every: 1h}", "x-snapshots"),
+    ];
+    for (rest, key) in cases {
+        let problems = read_with(&format!("services:\n  web:\n    image: nginx\n{rest}\n"), &[]).expect_err(rest);
+        let [problem] = &problems.found[..] else { panic!("{problems}") };
+        assert!(problem.help.as_ref().is_some_and(|help| help.contains(&format!("`{key}` belongs"))), "{problem}");
+    }
+    let named_alike = "services: {x-route: {image: nginx}}\nvolumes: {x-pin: {}, x-send: {name: sent}}\n";
+    let (stack, _) = read_with(named_alike, &[]).unwrap_or_else(|problems| panic!("{problems}"));
+    assert_eq!(stack.services.len(), 1);
+}
+
+#[test]
 fn the_keys_of_other_tools_and_anchors_are_silent() {
     let text = "\
 version: '3.8'
