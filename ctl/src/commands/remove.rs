@@ -47,7 +47,7 @@ pub(super) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, E
             (_, Some(container)) => {
                 return Err(Error::Usage(format!(
                     "{target} is a container, and also a stack or a service: `rctl container rm {}` removes the container, \
-                     `rctl rm STACK/SERVICE` a service",
+                     `rctl rm {target}/` a stack, and `rctl rm STACK/{target}` a service",
                     container.id.name
                 )));
             }

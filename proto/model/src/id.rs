@@ -9,6 +9,8 @@ use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
+use crate::target_name::TargetName;
+
 /// An invalid name or ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what} {value:?} is not allowed: {rule}")]
@@ -356,6 +358,10 @@ impl fmt::Debug for ServiceId {
 impl std::str::FromStr for ServiceId {
     type Err = InvalidId;
     fn from_str(value: &str) -> Result<Self, InvalidId> {
+        if let TargetName::Stack(_) = TargetName::parse(value) {
+            let rule = "that is a whole stack, so add the name of one of its services";
+            return Err(InvalidId { what: "service", value: value.to_owned(), rule });
+        }
         let (stack, name) = value.split_once('/').ok_or_else(|| InvalidId {
             what: "service id",
             value: value.to_owned(),

@@ -53,6 +53,10 @@ fn every_command_takes_a_stack_with_a_slash() {
     }
     project.ok("backup app/ -o app.tar");
     assert!(project.ok("restore --dry-run -p app/ app.tar").contains("app_data"));
+    for line in ["exec app/ true", "scale app/=1", "cp app/:/etc/hostname copied"] {
+        let output = project.rctl(line);
+        assert!(output.code == 1 && output.stderr.contains("whole stack"), "{line}: {output:?}");
+    }
     // A service's name does not become a stack's.
     let commands =
         ["ps", "services", "history", "events", "inspect --compose", "rollout status", "backup -o b.tar", "stop", "rm"];
