@@ -44,7 +44,9 @@ pub enum ImageError {
     /// Both the fetch from other nodes and the pull failed.
     #[error("no other node has sent it ({problem}), and {}", pulled.describe())]
     Nowhere { problem: String, pulled: Box<ImageError> },
-    #[error("image {reference} is used by a container of this node: remove the service first")]
+    #[error(
+        "image {reference} is used by a container of this node: `rctl services` lists the services and their images"
+    )]
     InUse { reference: String },
     #[error("the transfer of the archive was interrupted")]
     Interrupted {
