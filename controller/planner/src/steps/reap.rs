@@ -139,11 +139,13 @@ mod tests {
         world.describe("a", Default::default());
         world.put(&[("web0", spec.clone())], false);
         world.once("running", "web0", false);
-        for number in 0..=ONE_OFFS_KEPT {
-            let name = format!("run{number}");
-            world.once(&name, "web0", false);
-            world.plan();
-            let task = world.state.newest_task(&service_id(&name), &Slot::Replica(1)).unwrap().clone();
+        let one_offs = Vec::from_iter((0..=ONE_OFFS_KEPT).map(|number| format!("run{number}")));
+        for name in &one_offs {
+            world.once(name, "web0", false);
+        }
+        world.plan();
+        for name in &one_offs {
+            let task = world.state.newest_task(&service_id(name), &Slot::Replica(1)).unwrap().clone();
             world.report(&task, TaskState::Complete, Some(Cause::Exited { code: 0 }));
             world.advance(Duration::from_secs(1));
         }
