@@ -62,7 +62,7 @@ use roster_proto::{
     call,
     wire::{self, control_server::Control},
 };
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
@@ -106,6 +106,8 @@ pub struct Api {
     pub(crate) metric_history: Arc<crate::leader::metric_history::MetricHistory>,
     pub(crate) volume_moves: Arc<crate::leader::volume_moves::VolumeMoves>,
     pub(crate) snapshots: Arc<crate::leader::snapshots::Snapshots>,
+    /// Held by the watch that is building a message.
+    pub(crate) watch_lock: Arc<Mutex<()>>,
     pub(crate) shutdown: CancellationToken,
 }
 
@@ -403,7 +405,8 @@ impl Control for Api {
         let request = request.into_inner();
         let selection = selected(&state, request.filter)?;
         let after = Version(request.after);
-        Ok(self.stream(|replies| watch::follow(self.cluster.clone(), selection, after, access, replies)))
+        let lock = Arc::clone(&self.watch_lock);
+        Ok(self.stream(|replies| watch::follow(self.cluster.clone(), lock, selection, after, access, replies)))
     }
 
     async fn events(&self, request: Request<wire::EventsRequest>) -> Reply<Self::EventsStream> {

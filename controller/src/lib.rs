@@ -389,6 +389,7 @@ async fn serve(
         vault: vault.clone(),
         route_acks: route_acks.clone(),
         incidents: incidents.clone(),
+        watch_lock: Arc::default(),
         shutdown: stopping.clone(),
     };
     let faults = Faults::new(cluster.clone(), broker.clone());

@@ -6,7 +6,7 @@ use roster_controller_core::state::{ClusterState, Service};
 use roster_controller_planner::{Clock, ServiceViews, current_slots, task_condition};
 use roster_model::{collect::CollectBTree, id::Version, spec::docker_api::Access, task::Task};
 use roster_proto::wire;
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use tonic::Status;
 
 use super::{
@@ -22,8 +22,12 @@ const PAUSE: Duration = Duration::from_millis(5);
 
 /// Sends complete versions. Versions that appear while the caller is reading are skipped, but never the latest. Nothing
 /// is sent up to `after`: a controller that lags behind what the caller saw elsewhere waits until it has caught up.
+///
+/// A change wakes all watches at once. They build their messages one at a time, under `lock`, because hundreds of them
+/// would otherwise occupy every thread of the runtime, and delay the pings and heartbeats of other connections.
 pub(super) async fn follow(
     cluster: Cluster,
+    lock: Arc<Mutex<()>>,
     selection: Selection,
     after: Version,
     access: Access,
@@ -34,8 +38,12 @@ pub(super) async fn follow(
     loop {
         // Reserve channel capacity first, so that the state that is sent is as fresh as possible.
         let Ok(room) = replies.reserve().await else { return Ok(()) };
+        let guard = lock.lock().await;
+        // The runtime polls its sockets before it continues this task.
+        tokio::task::yield_now().await;
         let state = states.borrow_and_update().clone();
         if state.version <= after {
+            drop(guard);
             states.changed().await.map_err(|_| store_stopped())?;
             continue;
         }
@@ -44,6 +52,7 @@ pub(super) async fn follow(
             services(&state, &selection, &clock, false, access).collect::<Vec<_>>(),
             current_tasks(&state, &selection, &clock).collect::<Vec<_>>(),
         );
+        drop(guard);
         if last.as_ref() != Some(&seen) {
             let (services, tasks) = seen.clone();
             let mut parts = parts(state.version, services, tasks).into_iter();
