@@ -118,10 +118,7 @@ impl<'a> Context<'a> {
     /// whether it is. A real service or volume with such a name has some of the keys of its `section`.
     pub(super) fn report_if_extension(&mut self, entry: &Entry, section: &Section) -> bool {
         let Some(extension) = extensions::by_key(&entry.key) else { return false };
-        if entry.value.is_null()
-            || entry.value.is_empty()
-            || section.known.iter().any(|key| entry.value.entry(key).is_some())
-        {
+        if entry.value.is_empty() || section.known.iter().any(|key| entry.value.entry(key).is_some()) {
             return false;
         }
         let message = format!("`{}` is indented like the name of {}", entry.key, section.name);

@@ -159,7 +159,10 @@ fn volume(
             VolumeSpec { snapshots, ..VolumeSpec::default() },
         ));
     }
-    if context.report_if_extension(entry, &NAMED_VOLUME) {
+    // Unlike a service, a volume is complete with only the keys of other tools.
+    let has_only_extensions =
+        matches!(&entry.value.value, Value::Mapping(fields) if fields.iter().all(|field| field.key.starts_with("x-")));
+    if !has_only_extensions && context.report_if_extension(entry, &NAMED_VOLUME) {
         return None;
     }
     let fields = context.fields(&entry.value, &NAMED_VOLUME)?;

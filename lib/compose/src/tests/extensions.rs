@@ -70,7 +70,8 @@ fn a_key_that_is_indented_like_a_service_or_volume_is_an_error_with_its_place() 
         let [problem] = &problems.found[..] else { panic!("{problems}") };
         assert!(problem.help.as_ref().is_some_and(|help| help.contains(&format!("`{key}` belongs"))), "{problem}");
     }
-    let named_alike = "services: {x-route: {image: nginx}}\nvolumes: {x-pin: {}, x-send: {name: sent}}\n";
+    let named_alike =
+        "services: {x-route: {image: nginx}}\nvolumes: {x-pin: {}, x-send: {name: sent}, x-canary: {x-owner: ann}}\n";
     let (stack, _) = read_with(named_alike, &[]).unwrap_or_else(|problems| panic!("{problems}"));
     assert_eq!(stack.services.len(), 1);
 }
