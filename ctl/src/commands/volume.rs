@@ -12,6 +12,7 @@ use roster_model::{
     id::{ServiceId, VolumeName},
     report::{CopyRole, ServiceView, VolumeView},
     spec::FileSystem,
+    target_name::TargetName,
 };
 use roster_proto::wire::{self, backup_data_request::Subject};
 use roster_views::volume::VolumeDocument;
@@ -24,12 +25,19 @@ use super::{
     write_out,
 };
 use crate::{
-    cli::{Confirm, CreateVolume, ExportVolume, ImportVolume, RemoveVolumes, SnapshotVolume, Volume},
+    cli::{
+        Confirm, CreateVolume, ExportVolume, ImportVolume, MoveVolume, RemoveVolumes, RevertVolume, SnapshotVolume,
+        Volume,
+    },
     error::{Error, Outcome},
     render::{notice, table::clean, volumes},
 };
 
 pub(super) async fn run(args: Volume, connect_options: &ConnectOptions) -> Result<Outcome, Error> {
+    if let Some(name) = volume_names(&args).iter().find(|name| matches!(TargetName::parse(name), TargetName::Stack(_)))
+    {
+        return Err(Error::Usage(format!("{name} is a whole stack: name a volume from `rctl volume ls`")));
+    }
     let mut client = roster_client::volumes(connect_options).await?;
     match args {
         Volume::Ls(listing) => {
@@ -74,6 +82,21 @@ pub(super) async fn run(args: Volume, connect_options: &ConnectOptions) -> Resul
         }
     }
     Ok(Outcome::Done)
+}
+
+fn volume_names(args: &Volume) -> &[String] {
+    match args {
+        Volume::Ls(_) | Volume::Prune { .. } => &[],
+        Volume::Rm(RemoveVolumes { names, .. })
+        | Volume::Revert(RevertVolume { names, .. })
+        | Volume::Adopt { names, .. } => names,
+        Volume::Inspect { name, .. }
+        | Volume::Create(CreateVolume { name, .. })
+        | Volume::Export(ExportVolume { name, .. })
+        | Volume::Import(ImportVolume { name, .. })
+        | Volume::Move(MoveVolume { name, .. })
+        | Volume::Snapshot(SnapshotVolume { volume: name, .. }) => std::slice::from_ref(name),
+    }
 }
 
 pub(super) async fn listed(client: &mut Volumes, names: Vec<String>, measure: bool) -> Result<Vec<VolumeView>, Error> {

@@ -11,6 +11,7 @@ use roster_compose::command_words;
 use roster_model::{
     collect::CollectBTree,
     id::{ServiceId, ServiceName, Version},
+    target_name::TargetName,
 };
 use roster_proto::{call, wire};
 
@@ -66,6 +67,9 @@ pub(in crate::commands) async fn run(mut args: Run, options: &ConnectOptions) ->
 
 /// A near miss of a service's name is an error, so that a typo never pulls and runs a stranger's image.
 async fn is_service(client: &Client, name: &str) -> Result<bool, Error> {
+    if let TargetName::Stack(_) = TargetName::parse(name) {
+        return Err(Error::Usage(format!("{name} is a whole stack: add one of its services, as in {name}SERVICE")));
+    }
     if name.matches('/').count() > 1 || !name.split('/').all(|part| ServiceName::new(part).is_ok()) {
         return Ok(false);
     }

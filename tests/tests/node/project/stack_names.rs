@@ -53,7 +53,15 @@ fn every_command_takes_a_stack_with_a_slash() {
     }
     project.ok("backup app/ -o app.tar");
     assert!(project.ok("restore --dry-run -p app/ app.tar").contains("app_data"));
-    for line in ["exec app/ true", "scale app/=1", "cp app/:/etc/hostname copied"] {
+    let needing_a_part = [
+        "exec app/ true",
+        "scale app/=1",
+        "cp app/:/etc/hostname copied",
+        "run app/ true",
+        "volume snapshot app/",
+        "volume rm --force app_data app/",
+    ];
+    for line in needing_a_part {
         let output = project.rctl(line);
         assert!(output.code == 1 && output.stderr.contains("whole stack"), "{line}: {output:?}");
     }
