@@ -276,9 +276,11 @@ fn both_daemons_survive_a_full_disk(file_system: &str) {
         let nodes = cluster.json(&["node", "ls", "-o", "json"]);
         if nodes[0]["disk_pressure"].is_string() { Ok(()) } else { Err(nodes) }
     });
-    // The next line of each log needs a new block.
-    for name in ["roster-agent.log", "roster-controller.log"] {
-        run(Command::new("truncate").arg("--size=%4096").arg(cluster.path(name))).expect("the log exists");
+    // The next line of each log must need a new block. On Btrfs every write does, so the padding itself could fail.
+    if file_system != "btrfs" {
+        for name in ["roster-agent.log", "roster-controller.log"] {
+            run(Command::new("truncate").arg("--size=%4096").arg(cluster.path(name))).expect("the log exists");
+        }
     }
     let change = |cluster: &Cluster, number: u32| {
         cluster.apply(&format!(
