@@ -3,9 +3,17 @@
 
 use std::{fs, process::Command};
 
-use roster_tests::{cluster::Cluster, drive::Rctl, lab::run, wait};
+use roster_tests::{
+    cluster::{Cluster, repository},
+    drive::Rctl,
+    lab::run,
+    wait,
+};
 
 use crate::records;
+
+/// The releases before e9b911cf, which added routes, metrics, creators, and the snapshots and backups of stacks.
+const BEFORE_ROUTES: [&str; 6] = ["fbd0efa", "89596bf", "5a6555b", "d792608", "ec0fe43", "f296b78"];
 
 /// One host, with its daemons not yet started, for each release that stored volumes, networks, secrets, history, jobs
 /// and built images.
@@ -86,13 +94,14 @@ fn has_its_written_volume(cluster: &Cluster) {
 }
 
 /// Checks what releases after ec0fe438 store: snapshots, a copy of project files, and the fallback of a failed update.
-fn has_its_snapshots(cluster: &Cluster) {
+fn has_its_snapshots(release: &str, cluster: &Cluster) {
     assert_eq!(sh(cluster, "fallback/web", "pidof httpd | wc -l | grep 1"), "1\n", "it runs the version that worked");
     assert_eq!(sh(cluster, "snapshots/app", "cat /uploads/page /uploads/new"), "copied\nuploaded\n");
     assert_eq!(sh(cluster, "snapshots/db", "cat /data/rows"), "latest\n");
     let text = cluster.ok(&["apply", "--detach", &cluster.path("stacks/snapshots/compose.yaml").to_string_lossy()]);
     // f296b782 did not store `pids_limit: -1`, so that is a change, but none that restarts a replica.
-    assert!(text.contains("Plan: 0 to start, 0 to replace, 0 to stop"), "{text}");
+    let expected = if release == "f296b78" { "Plan: 0 to start, 0 to replace, 0 to stop" } else { "Nothing to do" };
+    assert!(text.contains(expected), "{text}");
     cluster.ok(&["volume", "revert", "--yes", "snapshots_data.snapshot-named"]);
     assert_eq!(sh(cluster, "snapshots/db", "cat /data/rows"), "named\n");
     cluster.ok(&["rollback", "--data", "--yes", "--settle=1s", "snapshots", "1"]);
@@ -107,11 +116,60 @@ fn has_its_snapshots(cluster: &Cluster) {
     }
 }
 
+/// Checks the creators and the settings that releases after f296b782 store.
+fn has_its_creators_and_settings(cluster: &Cluster) {
+    let containers = cluster.json(&["ps", "-a", "exited", "-o", "json"]);
+    assert_eq!(containers[0]["creator"], "root", "{containers:?}");
+    let volumes = cluster.json(&["volume", "ls", "-o", "json"]);
+    assert!(volumes.iter().any(|volume| volume["name"] == "outside" && volume["creator"] == "root"), "{volumes:?}");
+    wait::until("the tag's creator", || {
+        let images = cluster.ok(&["image", "ls", "-o", "json"]);
+        if images.contains(r#""roster-hello:latest": "root""#) { Ok(()) } else { Err(images) }
+    });
+    let status = cluster.ok(&["cluster", "status", "-o", "json"]);
+    let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+    assert_eq!(status["settings"]["acme_directory"], "https://127.0.0.1:9/directory");
+    assert_eq!(status["settings"]["trusted_proxies"][0], "192.0.2.0/24");
+}
+
+/// Checks the stack that releases after f296b782 store: its routes, certificate, autoscaling and snapshots.
+fn serves_its_site(cluster: &Cluster) {
+    for url in ["https://site.example/", "http://plain.example/index.html"] {
+        let page = wait::until(&format!("{url} to be served"), || {
+            let mut curl = cluster.netns.command("curl");
+            curl.args(["-sSf", "--noproxy", "*", "--max-time", "5", "--connect-to", "::127.0.0.1:", url]);
+            run(curl.arg("--cacert").arg(cluster.path("stacks/site/site.pem")))
+        });
+        assert_eq!(page.trim(), "web.1");
+    }
+    assert_eq!(sh(cluster, "site/worker.1", "timeout 5 wget -qO- web:8080"), "web.1\n");
+    assert_eq!(sh(cluster, "site/db", "cat /data/rows"), "latest\n");
+    let text = cluster.ok(&["apply", "--detach", &cluster.path("stacks/site/compose.yaml").to_string_lossy()]);
+    assert!(text.contains("Nothing to do"), "{text}");
+
+    sh(cluster, "site/db", "echo 2 > /cache/queue");
+    assert_eq!(sh(cluster, "site/worker.2", "echo scaled"), "scaled\n");
+
+    // The volume `cache` is exempt from snapshots.
+    cluster.ok(&["rollback", "--data", "--yes", "--settle=1s", "site", "1"]);
+    assert_eq!(sh(cluster, "site/db", "echo $VERSION; cat /data/rows /cache/rows"), "1\nfirst\nlatest\n");
+    assert_eq!(sh(cluster, "site/web", "cat /uploads/rows"), "first\n");
+    cluster.ok(&["rm", "--force", "--volumes", "site"]);
+    // The data that the rollback has replaced is kept without its volume.
+    for copy in cluster.ok(&["volume", "ls", "-q"]).lines().filter(|name| name.starts_with("site_")) {
+        cluster.ok(&["volume", "rm", copy]);
+    }
+}
+
 fn runs_the_store(release: &str, mut cluster: Cluster) {
     cluster.start_agent();
     cluster.ok(&["node", "activate", "vm1"]);
+    if !BEFORE_ROUTES.contains(&release) {
+        serves_its_site(&cluster);
+        has_its_creators_and_settings(&cluster);
+    }
     if !["89596bf", "5a6555b", "d792608", "ec0fe43"].contains(&release) {
-        has_its_snapshots(&cluster);
+        has_its_snapshots(release, &cluster);
     }
     if !["89596bf", "5a6555b", "d792608"].contains(&release) {
         has_its_written_volume(&cluster);
@@ -162,5 +220,33 @@ fn a_released_backup_is_restored_with_its_secrets() {
         let backup = cluster.path("backup");
         cluster.ok(&["cluster", "restore", "--advertise", "127.0.0.1:7640", &backup.to_string_lossy()]);
         runs_the_store(&release, cluster);
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_released_stack_backup_is_restored_on_a_new_cluster() {
+    let mut releases = records::of_each_release("controller.tar.gz");
+    releases.retain(|(release, _)| !BEFORE_ROUTES.contains(&release.as_str()));
+    for (release, controller) in releases {
+        eprintln!("the stack backup of {release}");
+        let cluster = Cluster::start();
+        fs::write(cluster.path("controller.tar.gz"), controller).expect("ours");
+        let mut unpack = Command::new("tar");
+        unpack.args(["-xzf", "controller.tar.gz", "stacks/archived"]).current_dir(cluster.path(""));
+        run(&mut unpack).unwrap_or_else(|error| panic!("{error}"));
+
+        let archive = repository().join("tests/released").join(release).join("stack-backup.tar");
+        let file = cluster.path("stacks/archived/compose.yaml");
+        cluster.ok(&["restore", "--yes", "--file", &file.to_string_lossy(), &archive.to_string_lossy()]);
+        cluster.ok(&["apply", "--settle=1s", "--send-files", &file.to_string_lossy()]);
+        let files = "cat /data/rows /anonymous/rows /uploads/rows /uploads/page /notes/rows /notes/page";
+        assert_eq!(sh(&cluster, "archived/db", files), "data\nanonymous\nuploads\ncopied\nnotes\nbound\n");
+        assert_eq!(sh(&cluster, "archived/db", "stat -c '%u:%g %a %h' /data/rows"), "33:33 640 2\n");
+
+        cluster.ok(&["rm", "--volumes", "archived"]);
+        // A project directory that a container has written to is kept until it is named.
+        cluster.ok(&["volume", "rm", "archived_uploads-9ba88c41"]);
+        cluster.down();
     }
 }

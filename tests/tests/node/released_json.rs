@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
+use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use roster_tests::{
     cluster::{Cluster, repository},
     drive::{Output, Rctl},
@@ -45,6 +46,18 @@ fn fields(path: &str, value: &Value, found: &mut BTreeSet<String>) {
     }
 }
 
+/// Copies the stack `site`, with an expired certificate so that rctl prints a warning. Returns the file's path.
+fn write_site(cluster: &Cluster) -> String {
+    let key = KeyPair::generate().expect("a key");
+    let mut parameters = CertificateParams::new(["site.example".to_owned()]).expect("a valid name");
+    parameters.not_after = date_time_ymd(2000, 1, 1);
+    let certificate = parameters.self_signed(&key).expect("a certificate");
+    fs::write(cluster.path("site.pem"), certificate.pem() + &key.serialize_pem()).expect("the directory is ours");
+    let file = cluster.path("site.yaml");
+    fs::copy(repository().join("tests/released/stacks/site/compose.yaml"), &file).expect("the directory is ours");
+    file.to_string_lossy().into_owned()
+}
+
 #[test]
 #[ignore = "needs root"]
 fn json_has_every_field_that_it_had() {
@@ -83,6 +96,7 @@ fn json_has_every_field_that_it_had() {
         let answer = attempt(&["user", "add", "ann", "--role", "viewer", "--until=2099-01-01", "--save-as", "lab"]);
         if answer.code == 0 { Ok(()) } else { Err(answer) }
     });
+    run(&["cluster", "set", "trusted-proxies=192.0.2.0/24"]);
     run(&["context", "set", "lab", "--at", "127.0.0.1:7640"]);
     for arguments in [
         &["ps"][..],
@@ -183,6 +197,21 @@ fn json_has_every_field_that_it_had() {
     run(&["volume", "snapshot", "shard-1", "named"]);
     look(&["volume", "inspect", "shard-1.snapshot-named"]);
     run(&["volume", "rm", "shard-1.snapshot-named"]);
+    // Features added after f296b782: routes, metrics, autoscaling on them, and the snapshots of a whole stack.
+    let site = write_site(&cluster);
+    look(&["plan", &site]);
+    look(&["config", &site]);
+    run(&["apply", "--settle=1s", &site]);
+    wait::until("the metric to be listed", || {
+        let why = run(&["why", "site/db", "-o", "json"]);
+        let document: Value = serde_json::from_str(&why).expect("JSON");
+        if document["metrics"][0]["value"].is_number() { Ok(()) } else { Err(why) }
+    });
+    look(&["services", "site"]);
+    look(&["why", "site/db"]);
+    for service in ["site/db", "site/web", "site/worker"] {
+        look(&["inspect", service]);
+    }
     // The exit code depends on the host.
     let check = attempt(&["cluster", "check", "-o", "json", "--skip=disk-sync"]);
     fields("cluster check", &serde_json::from_str(&check.stdout).expect("JSON"), &mut found);
@@ -190,7 +219,14 @@ fn json_has_every_field_that_it_had() {
     fields("image inspect", &serde_json::from_str(&image).expect("JSON"), &mut found);
 
     // The file paths differ between runs.
-    let paths = [(&*file, "FILE"), (&*store, "STORE"), (&keys, "KEYS"), (&shards, "SHARDS"), (&snapshots, "SNAPSHOTS")];
+    let paths = [
+        (&*file, "FILE"),
+        (&*store, "STORE"),
+        (&keys, "KEYS"),
+        (&shards, "SHARDS"),
+        (&snapshots, "SNAPSHOTS"),
+        (&site, "SITE"),
+    ];
     let unnamed = |field: String| paths.iter().fold(field, |field, (path, name)| field.replace(path, name));
     let found: BTreeSet<String> = found.into_iter().map(unnamed).collect();
     if let Some(record) = std::env::var_os("ROSTER_RECORD") {
@@ -207,7 +243,7 @@ fn json_has_every_field_that_it_had() {
         assert!(known.lines().count() > 200 && missing.is_empty(), "of {release}, missing: {missing:#?}");
     }
     cluster.ok(&["rm", "a"]);
-    cluster.ok(&["rm", "--volumes", "--force", "store", "shards", "plain"]);
+    cluster.ok(&["rm", "--volumes", "--force", "store", "shards", "plain", "site"]);
     cluster.ok(&["volume", "rm", "outside"]);
     cluster.down();
 }
