@@ -186,6 +186,9 @@ const MOVE_PARTS: [&str; 2] = ["volume_moves", "volume_copies"];
 /// The additional parts that releases after 5a6555ba store.
 const ADDRESS_PARTS: [&str; 2] = ["stable_addresses", "address_reservations"];
 
+/// The additional parts that releases after f296b782 store.
+const CERTIFICATE_AND_TAG_PARTS: [&str; 2] = ["site_certificates", "tags"];
+
 #[test]
 fn a_released_snapshot_is_read_and_written_whole() {
     for Recorded { release, backup, .. } in recorded() {
@@ -195,7 +198,14 @@ fn a_released_snapshot_is_read_and_written_whole() {
             "89596bf" => ([&PARTS[..], &LATER_PARTS].concat(), 1),
             "5a6555b" => ([&PARTS[..], &LATER_PARTS, &MOVE_PARTS].concat(), 2),
             "d792608" => ([&PARTS[..], &LATER_PARTS, &MOVE_PARTS, &ADDRESS_PARTS].concat(), 2),
-            _ => ([&PARTS[..], &LATER_PARTS, &MOVE_PARTS, &ADDRESS_PARTS, &["missed_tags"]].concat(), 2),
+            "ec0fe43" | "f296b78" => {
+                ([&PARTS[..], &LATER_PARTS, &MOVE_PARTS, &ADDRESS_PARTS, &["missed_tags"]].concat(), 2)
+            }
+            _ => (
+                [&PARTS[..], &LATER_PARTS, &MOVE_PARTS, &ADDRESS_PARTS, &["missed_tags"], &CERTIFICATE_AND_TAG_PARTS]
+                    .concat(),
+                2,
+            ),
         };
         assert_eq!(then.parts(), BTreeSet::from_iter(parts), "of {release}");
         let count = |part: &str| then.get(part).map_or(0, Stored::len);

@@ -228,6 +228,7 @@ fn a_released_backup_is_restored_with_its_secrets() {
 fn a_released_stack_backup_is_restored_on_a_new_cluster() {
     let mut releases = records::of_each_release("controller.tar.gz");
     releases.retain(|(release, _)| !BEFORE_ROUTES.contains(&release.as_str()));
+    assert!(!releases.is_empty(), "no such release is recorded");
     for (release, controller) in releases {
         eprintln!("the stack backup of {release}");
         let cluster = Cluster::start();

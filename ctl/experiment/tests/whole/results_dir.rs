@@ -184,6 +184,8 @@ fn released_directories_are_resumed_and_give_the_same_tables() {
         ("ec0fe43/custom-results", 4),
         ("f296b78/results", 6),
         ("f296b78/custom-results", 4),
+        ("e9b911c/results", 6),
+        ("e9b911c/custom-results", 4),
     ] {
         assert_resumed_with_the_same_tables(directory, runs);
     }
