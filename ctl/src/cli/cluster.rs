@@ -26,7 +26,7 @@ Examples:
   rctl cluster up lab@vm1 lab@vm2 lab@vm3 lab@vm4      three controllers, an agent on each host
   rctl cluster up --dry-run lab@vm1 lab@vm2
   rctl cluster up --set HTTPS_PROXY=http://proxy.lan:3128 lab@vm1 lab@vm2
-  rctl cluster up --name lab --package roster_0.6.0_amd64.deb root@10.0.0.1
+  rctl cluster up --name lab --package roster_0.7.0_amd64.deb root@10.0.0.1
   rctl cluster up --package ./release lab@vm1          each host gets its file of this release")]
     Up(Up),
 
@@ -52,7 +52,7 @@ Containers keep running. It stops at the first failure, and ends with `rctl clus
 
 Examples:
   rctl cluster upgrade
-  rctl cluster upgrade --dry-run --package roster_0.6.0_amd64.deb
+  rctl cluster upgrade --dry-run --package roster_0.7.0_amd64.deb
   rctl cluster upgrade lab@vm1 lab@vm2 lab@vm3      a cluster that was set up manually")]
     Upgrade(Upgrade),
 
