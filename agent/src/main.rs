@@ -45,6 +45,7 @@ use roster_runtime::cgroup::Hierarchies;
 use roster_util::{
     error::Chain,
     exit_reason::{self, ExitReason},
+    predecessor::await_release,
 };
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -190,7 +191,7 @@ async fn serve(flags: &Flags) -> Result<(), Failure> {
     check_user_namespace()?;
     // No core dump: it would hold the secrets of this node's containers.
     prctl::set_dumpable(false)?;
-    let _lock = lock(&flags.run_dir)?;
+    let _lock = await_lock(&flags.run_dir)?;
     let host = Host::open(flags).await?;
     // The node's description says whether this has succeeded.
     host.runtime.load_default_apparmor().await;
@@ -264,7 +265,7 @@ async fn sweep(flags: &Flags, purge: bool, stop_only: bool, grace: Option<Durati
     if stop_only && !flags.run_dir.join("tasks").exists() {
         return Ok(());
     }
-    let _lock = lock(&flags.run_dir)?;
+    let _lock = await_lock(&flags.run_dir)?;
     let mut left = Leftovers::default();
     let host = Host::open(flags).await?;
     let set = ledger::read_set(&flags.data_dir.join("ledger")).unwrap_or_else(|error| {
@@ -356,6 +357,10 @@ impl Host {
         let runtime = Arc::new(LinuxRuntime::open(config, images.clone(), network.clone())?);
         Ok(Self { runtime, images, network, builder: Arc::new(builder) })
     }
+}
+
+fn await_lock(run_dir: &Path) -> Result<Flock<File>, StartError> {
+    await_release(|| lock(run_dir), |error| matches!(error, StartError::Locked(_)))
 }
 
 /// Takes the run directory's lock for the life of the process. The kernel releases it however the process exits.

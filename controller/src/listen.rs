@@ -35,6 +35,17 @@ pub enum ListenError {
     Tcp { flag: &'static str, addr: SocketAddr, source: io::Error },
 }
 
+impl ListenError {
+    /// Whether another process has the socket or a port.
+    pub fn is_in_use(&self) -> bool {
+        match self {
+            Self::InUse(_) => true,
+            Self::Tcp { source, .. } => source.kind() == io::ErrorKind::AddrInUse,
+            Self::NotASocket(_) | Self::Path(_) | Self::Socket { .. } => false,
+        }
+    }
+}
+
 /// All of the controller's listeners, bound and ready. Clones share them, and they survive in-process restarts.
 #[derive(Clone, Debug)]
 pub struct Listeners {

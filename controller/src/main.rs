@@ -12,10 +12,11 @@ use nix::sys::{
     prctl,
     resource::{Resource, getrlimit, setrlimit},
 };
-use roster_controller::{Listeners, RunError, config::Config, run, telemetry};
+use roster_controller::{Listeners, RunError, config::Config, listen::ListenError, run, telemetry};
 use roster_util::{
     error,
     exit_reason::{self, ExitReason},
+    predecessor::await_release,
 };
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -86,10 +87,11 @@ fn start(config: Config) -> Result<(), Fatal> {
     // Single-threaded, because handing a request to another thread costs more than handling it. Slow work has its own
     // threads: flushes, planning, encoding the state.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Fatal::Runtime)?;
+    let shutdown = CancellationToken::new();
+    runtime.block_on(async { cancel_on_signal(shutdown.clone()) }).map_err(Fatal::Signals)?;
+    let listeners = await_release(|| runtime.block_on(Listeners::bind(&config)), ListenError::is_in_use);
+    let listeners = listeners.map_err(RunError::from)?;
     runtime.block_on(async {
-        let shutdown = CancellationToken::new();
-        cancel_on_signal(shutdown.clone()).map_err(Fatal::Signals)?;
-        let listeners = Listeners::bind(&config).await.map_err(RunError::from)?;
         let previous_exit = ExitReason::for_controller(&config.socket);
         tokio::spawn(async move {
             tokio::time::sleep(exit_reason::CLEAR_AFTER).await;

@@ -31,6 +31,7 @@ use std::{
 };
 
 use nix::fcntl::{Flock, FlockArg};
+use roster_util::predecessor::await_release;
 
 use super::{
     checkpoint::{Checkpointer, Target, Writes, overlay},
@@ -91,7 +92,7 @@ impl SledDisk {
         // Owner only, because specs may contain sensitive data.
         let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
         made.map_err(DiskError::failed_to("create", dir)).map_err(disk_error)?;
-        let lock = lock(dir)?;
+        let lock = await_release(|| lock(dir), |error| matches!(error, OpenError::InUse { .. }))?;
         let (log, journal) = (dir.join("log"), dir.join("journal"));
         let witness_path = dir.join("witness");
         // The witness is created before the log, so a log without a witness has lost it.

@@ -8,5 +8,6 @@ pub mod disk_space;
 pub mod error;
 pub mod exit_reason;
 pub mod metrics;
+pub mod predecessor;
 pub mod task;
 pub mod testing;

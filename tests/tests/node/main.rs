@@ -31,6 +31,7 @@ mod observing;
 mod one_shots;
 mod past_logs;
 mod plain;
+mod predecessors;
 mod project;
 #[path = "../../released/records.rs"]
 mod records;
