@@ -6,7 +6,7 @@ use std::{
     cell::RefCell,
     collections::BTreeSet,
     fs, io,
-    net::{Ipv4Addr, SocketAddr, SocketAddrV4},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::PathBuf,
 };
 
@@ -18,18 +18,61 @@ use crate::sock_diag::{self, TCP_LISTEN, ip_address};
 /// [`TCP_LISTEN`] as `/proc` prints it.
 const LISTEN: &str = "0A";
 
-/// Whether a socket listens on the port, on any of the host's addresses. Publishing the port would take its traffic
-/// away from that process. For UDP, any socket bound to the port counts.
-pub fn listening(port: u16, protocol: Protocol) -> io::Result<bool> {
-    Ok(listening_ports(protocol)?.contains(&port))
+/// The addresses on which the host's processes listen. For UDP, every bound socket counts.
+#[derive(Debug, Default)]
+pub struct HostListeners(BTreeSet<SocketAddr>);
+
+impl HostListeners {
+    pub fn read(protocol: Protocol) -> io::Result<Self> {
+        Ok(Self(match protocol {
+            Protocol::Tcp => tcp_listeners()?,
+            Protocol::Udp => listeners_in_proc(protocol)?,
+        }))
+    }
+
+    /// A listener that would lose traffic if the port were published on `host_ip`, or on all addresses.
+    pub fn conflict(&self, host_ip: Option<IpAddr>, port: u16) -> Option<SocketAddr> {
+        let host_ip = host_ip.filter(|address| !address.is_unspecified());
+        self.on_port(port).find(|listener| match host_ip {
+            Some(address) => receives(listener.ip(), address),
+            None => loopback_alias(listener.ip()).is_none(),
+        })
+    }
+
+    /// The addresses that stay with their listeners when the port is published on all others.
+    pub fn exempt_addresses(&self, port: u16) -> impl Iterator<Item = Ipv4Addr> {
+        self.on_port(port).filter_map(|listener| loopback_alias(listener.ip()))
+    }
+
+    fn on_port(&self, port: u16) -> impl Iterator<Item = SocketAddr> {
+        self.0.iter().copied().filter(move |listener| listener.port() == port)
+    }
 }
 
-/// The process that listens on the port, such as `nginx (process 812)`. `None`: there is no listener, or it is the
+/// Whether a socket that is bound to `bound` receives traffic for `destination`. `::` usually covers IPv4 too.
+fn receives(bound: IpAddr, destination: IpAddr) -> bool {
+    match bound.to_canonical() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => destination.is_ipv4(),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => true,
+        bound => bound == destination,
+    }
+}
+
+/// A loopback address other than `localhost`, such as systemd-resolved's 127.0.0.53. Its clients mean that program. On any
+/// other address, a client of the service would reach the host's program without noticing.
+fn loopback_alias(address: IpAddr) -> Option<Ipv4Addr> {
+    match address.to_canonical() {
+        IpAddr::V4(address) if address.is_loopback() && address != Ipv4Addr::LOCALHOST => Some(address),
+        _ => None,
+    }
+}
+
+/// The process that listens on the address, such as `nginx (process 812)`. `None`: there is no listener, or it is the
 /// kernel.
-pub fn listener(port: u16, protocol: Protocol) -> io::Result<Option<String>> {
+pub fn listener(address: SocketAddr, protocol: Protocol) -> io::Result<Option<String>> {
     let inode = RefCell::new(None);
     any_line(protocol, |local, rest| {
-        let is_it = local.ends_with(&format!(":{port:04X}"));
+        let is_it = parse_local_address(local) == Some(address);
         if is_it {
             // After the local address and the remote one: st, queues, tr, retrnsmt, uid, timeout (proc(5)).
             *inode.borrow_mut() = rest.get(6).map(|inode| format!("socket:[{inode}]"));
@@ -49,15 +92,6 @@ pub fn listener(port: u16, protocol: Protocol) -> io::Result<Option<String>> {
         let name = fs::read_to_string(process.join("comm")).ok()?;
         Some(format!("{} (process {})", name.trim(), process.file_name()?.display()))
     }))
-}
-
-/// All ports that have a listener, as defined by [`listening`].
-pub fn listening_ports(protocol: Protocol) -> io::Result<BTreeSet<u16>> {
-    let listeners = match protocol {
-        Protocol::Tcp => tcp_listeners()?,
-        Protocol::Udp => listeners_in_proc(protocol)?,
-    };
-    Ok(listeners.iter().map(SocketAddr::port).collect())
 }
 
 /// The addresses of all listening TCP sockets.
@@ -112,7 +146,7 @@ fn tcp_listeners_by_netlink() -> io::Result<Vec<TcpListenerInfo>> {
 
 fn listeners_in_proc(protocol: Protocol) -> io::Result<BTreeSet<SocketAddr>> {
     let listeners = RefCell::new(BTreeSet::new());
-    any_socket(protocol, |local| {
+    any_line(protocol, |local, _| {
         listeners.borrow_mut().extend(parse_local_address(local));
         false
     })?;
@@ -125,19 +159,6 @@ fn parse_local_address(text: &str) -> Option<SocketAddr> {
     let word = |start| Some(u32::from_str_radix(address.get(start..start + 8)?, 16).ok()?.to_ne_bytes());
     let words: Vec<[u8; 4]> = (0..address.len()).step_by(8).map(word).collect::<Option<_>>()?;
     Some(SocketAddr::new(ip_address(words.as_flattened())?, u16::from_str_radix(port, 16).ok()?))
-}
-
-/// Whether a socket, possibly a wildcard one, receives traffic sent to this host address.
-pub(super) fn is_served(to: SocketAddrV4, protocol: Protocol) -> io::Result<bool> {
-    // Addresses are in host byte order; an IPv6 address is four such words.
-    let hex = |address: Ipv4Addr| format!("{:08X}", u32::from_ne_bytes(address.octets()));
-    let addresses = [hex(*to.ip()), hex(Ipv4Addr::UNSPECIFIED), "0".repeat(32)];
-    let sockets = addresses.map(|address| format!("{address}:{:04X}", to.port()));
-    any_socket(protocol, |local| sockets.iter().any(|socket| socket == local))
-}
-
-fn any_socket(protocol: Protocol, fits: impl Fn(&str) -> bool) -> io::Result<bool> {
-    any_line(protocol, |local, _| fits(local))
 }
 
 /// `fits` receives the local address and the fields after the remote address.
@@ -176,16 +197,16 @@ mod tests {
     #[test]
     fn listeners_are_seen_and_connections_are_not() {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
-        let port = listener.local_addr().unwrap().port();
-        assert!(listening(port, Protocol::Tcp).unwrap());
-        assert!(listening_ports(Protocol::Tcp).unwrap().contains(&port));
+        let address = listener.local_addr().unwrap();
+        let listening = |port, protocol| HostListeners::read(protocol).unwrap().conflict(None, port).is_some();
+        assert!(listening(address.port(), Protocol::Tcp));
         let own = format!("(process {})", std::process::id());
-        assert!(super::listener(port, Protocol::Tcp).unwrap().unwrap().ends_with(&own));
-        assert_eq!(super::listener(1, Protocol::Tcp).unwrap(), None);
-        let client = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        assert!(!listening(client.local_addr().unwrap().port(), Protocol::Tcp).unwrap());
+        assert!(super::listener(address, Protocol::Tcp).unwrap().unwrap().ends_with(&own));
+        assert_eq!(super::listener((address.ip(), 1).into(), Protocol::Tcp).unwrap(), None);
+        let client = TcpStream::connect(address).unwrap();
+        assert!(!listening(client.local_addr().unwrap().port(), Protocol::Tcp));
         let socket = UdpSocket::bind("[::1]:0").or_else(|_| UdpSocket::bind("127.0.0.1:0")).unwrap();
-        assert!(listening(socket.local_addr().unwrap().port(), Protocol::Udp).unwrap());
+        assert!(listening(socket.local_addr().unwrap().port(), Protocol::Udp));
     }
 
     #[test]
@@ -212,9 +233,32 @@ mod tests {
     }
 
     #[test]
+    fn a_listener_conflicts_only_with_an_overlapping_address() {
+        let host_ips = ["", "0.0.0.0", "10.0.0.1", "127.0.0.53", "fd00::1"];
+        for (bound, expected) in [
+            ("0.0.0.0:53", [true, true, true, true, false]),
+            ("[::]:53", [true; 5]),
+            ("10.0.0.1:53", [true, true, true, false, false]),
+            ("[::ffff:10.0.0.1]:53", [true, true, true, false, false]),
+            ("[fd00::1]:53", [true, true, false, false, true]),
+            ("127.0.0.1:53", [true, true, false, false, false]),
+            ("127.0.0.53:53", [false, false, false, true, false]),
+            ("0.0.0.0:54", [false; 5]),
+        ] {
+            let listeners = HostListeners([bound.parse().unwrap()].into());
+            assert_eq!(
+                host_ips.map(|host_ip| listeners.conflict(host_ip.parse().ok(), 53).is_some()),
+                expected,
+                "{bound}"
+            );
+        }
+    }
+
+    #[test]
     fn a_socket_serves_its_own_address_or_all() {
-        let served =
-            |address: [u8; 4], port| is_served(SocketAddrV4::new(address.into(), port), Protocol::Udp).unwrap();
+        let served = |address: [u8; 4], port| {
+            HostListeners::read(Protocol::Udp).unwrap().conflict(Some(address.into()), port).is_some()
+        };
         for (bound, reaches_others) in [("127.0.0.2:0", false), ("0.0.0.0:0", true), ("[::]:0", true)] {
             let Ok(socket) = UdpSocket::bind(bound) else { continue };
             let port = socket.local_addr().unwrap().port();

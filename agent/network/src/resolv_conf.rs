@@ -6,13 +6,13 @@
 
 use std::{
     fs, io,
-    net::{IpAddr, Ipv4Addr, SocketAddrV4},
+    net::{IpAddr, Ipv4Addr},
     path::Path,
 };
 
 use roster_model::spec::{Names, Protocol};
 
-use super::{dns, listening::is_served};
+use super::{dns, listening::HostListeners};
 
 const RESOLV_CONF: &str = "etc/resolv.conf";
 
@@ -34,7 +34,9 @@ impl ResolvConf {
     /// The settings for containers behind `gateway`. Servers in `given` override the host's.
     pub(super) fn of_host(given: &[Ipv4Addr], gateway: Ipv4Addr) -> io::Result<Self> {
         let mut found = Self::find(Path::new("/"), given)?;
-        if found.servers.is_empty() && is_served(SocketAddrV4::new(gateway, PORT), Protocol::Udp)? {
+        if found.servers.is_empty()
+            && HostListeners::read(Protocol::Udp)?.conflict(Some(gateway.into()), PORT).is_some()
+        {
             found.servers.push(gateway);
         }
         Ok(found)

@@ -4,7 +4,8 @@
 //!
 //! - `published`: looks up a new connection's port in two verdict maps, first among the ports that are bound to one
 //!   address. Reached from the network (`prerouting`) and from the host itself (`output`), for all local addresses. A
-//!   port without backends is in neither map, so connections are refused as on any closed port, unless it is held.
+//!   port without backends is in neither map, so connections are refused as on any closed port, unless it is held. One
+//!   that is bound to an address has an empty chain instead, which exempts that address from the same port on all others.
 //! - `published_tcp_80` and so on: DNATs to one of that port's backends. A change rewrites only this chain, so other
 //!   ports keep their round robin. Its rules match the port again, because other agents on the host find published
 //!   ports by reading rules ([`super::host_firewall`]).
@@ -36,7 +37,7 @@ mod port;
 mod ruleset;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
@@ -90,8 +91,17 @@ impl Scope {
     pub(super) fn full(&self, ports: &[Publication], hosts: Option<&TunnelPeers>) -> Ruleset {
         let mut rules = self.base();
         rules.fixed.extend(hosts.map(|hosts| self.strangers(hosts)));
-        let served = canonical(ports).into_iter().filter(|port| port.is_held || !port.backends.is_empty());
-        rules.ports = Some(served.map(|port| (port.key, Action::dnat(&port.backends, port.affinity))).collect_map());
+        let ports = canonical(ports);
+        let mut actions = BTreeMap::new();
+        for port in &ports {
+            let is_on_all_addresses = || ports.iter().any(|other| other.key == Port { host_ip: None, ..port.key });
+            if port.is_held || !port.backends.is_empty() {
+                actions.insert(port.key, Action::dnat(&port.backends, port.affinity));
+            } else if port.key.host_ip.is_some() && is_on_all_addresses() {
+                actions.insert(port.key, Action::Exempt);
+            }
+        }
+        rules.ports = Some(actions);
         rules
     }
 
@@ -279,6 +289,11 @@ pub struct Publication {
 }
 
 impl Publication {
+    /// Leaves one address of this port to the host.
+    pub fn exemption(&self, address: Ipv4Addr) -> Self {
+        Self { host_ip: Some(address.into()), backends: Vec::new(), backends6: Vec::new(), is_held: false, ..*self }
+    }
+
     fn key(&self) -> Port {
         let host_ip = self.host_ip.filter(|address| !address.is_unspecified());
         Port { port: self.port, udp: self.protocol == Protocol::Udp, host_ip, dispatch: Dispatch::Published }

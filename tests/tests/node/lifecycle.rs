@@ -242,26 +242,6 @@ fn global_mode_and_host_network() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_port_that_the_host_uses_is_not_taken_from_it() {
-    let cluster = Cluster::start();
-    // This cluster's controller serves its metrics on that port.
-    let spec = cluster.spec("name: p\nservices:\n  s: {image: roster-hello, init: true, ports: ['9640:8080']}\n");
-    cluster.ok(&["apply", "--detach", &spec.to_string_lossy()]);
-    let owner = "roster-controll (process ";
-    let advice = "of this host listens on it: stop that one, or publish another port";
-    wait::until("the cause to be told", || {
-        let tasks = cluster.all_tasks();
-        let names = |cause: &str| cause.contains(owner) && cause.contains(advice);
-        let reported = tasks.iter().any(|task| names(&task["cause"].to_string()));
-        if reported { Ok(()) } else { Err(tasks) }
-    });
-    let metrics = cluster.netns.get("http://127.0.0.1:9640/metrics").expect("the host's own service still answers");
-    assert!(metrics.contains("# HELP roster_"), "{metrics}");
-    cluster.down();
-}
-
-#[test]
-#[ignore = "needs root"]
 fn an_image_that_a_service_names_stays() {
     let cluster = Cluster::start();
     let spec = "name: i\nservices:\n  s: {image: roster-hello, network_mode: none, init: true, command: sleep inf, \

@@ -31,6 +31,7 @@ mod observing;
 mod one_shots;
 mod past_logs;
 mod plain;
+mod port_conflicts;
 mod predecessors;
 mod project;
 #[path = "../../released/records.rs"]

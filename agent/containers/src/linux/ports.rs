@@ -1,8 +1,8 @@
 //! Detects conflicts between published ports and other users of those ports on this host.
 
-use std::{collections::BTreeSet, sync::LazyLock};
+use std::{collections::BTreeSet, net::SocketAddr, sync::LazyLock};
 
-use roster_agent_network::Publication;
+use roster_agent_network::{HostListeners, Publication};
 use roster_model::{assignment::Assignment, cause::Cause, spec::Protocol};
 use tracing::warn;
 
@@ -23,15 +23,14 @@ impl LinuxRuntime {
                 Protocol::Tcp => "tcp",
                 Protocol::Udp => "udp",
             };
-            let listens = roster_agent_network::listening(port.published, port.protocol);
-            let owner = match publisher(port.published, port.protocol, port.host_ip) {
-                Some(publisher) => format!("{publisher} already publishes it: stop that"),
-                None if listens.map_err(|error| failed("list the host's ports".to_owned(), error))? => {
-                    let listener = roster_agent_network::listener(port.published, port.protocol).ok().flatten();
-                    let listener = listener.unwrap_or_else(|| "a process".to_owned());
-                    format!("{listener} of this host listens on it: stop that one")
-                }
-                None => continue,
+            let listeners = HostListeners::read(port.protocol);
+            let listeners = listeners.map_err(|error| failed("list the host's ports".to_owned(), error))?;
+            let owner = if let Some(publisher) = publisher(port.published, port.protocol, port.host_ip) {
+                format!("{publisher} already publishes it: stop that")
+            } else if let Some(address) = listeners.conflict(port.host_ip, port.published) {
+                describe_listener(address, port.protocol)
+            } else {
+                continue;
             };
             let cause = Cause::Impossible {
                 what: format!("publishing port {}/{protocol}", port.published),
@@ -48,23 +47,23 @@ impl LinuxRuntime {
     pub(super) async fn forwardable_ports(&self, exposure: &Exposure) -> Vec<Publication> {
         let ways = &exposure.directory.remote_hosts.ways;
         let is_beyond = |port: &Publication| port.backends.iter().all(|(address, _)| ways.contains_key(address));
-        if !exposure.ports.iter().any(is_beyond) {
-            return exposure.ports.clone();
-        }
         // Ignore errors here. They are reported where they matter, at the next container start.
-        let listening = |protocol| roster_agent_network::listening_ports(protocol).unwrap_or_default();
-        let tcp = listening(Protocol::Tcp);
+        let read = |protocol| HostListeners::read(protocol).unwrap_or_default();
         // Listing UDP sockets walks a large table of the kernel, and most clusters publish no UDP port.
-        let udp = LazyLock::new(|| listening(Protocol::Udp));
-        let publishers = self.network.publishers().await.ok();
+        let (tcp, udp) = (LazyLock::new(|| read(Protocol::Tcp)), LazyLock::new(|| read(Protocol::Udp)));
+        let publishers = if exposure.ports.iter().any(is_beyond) { self.network.publishers().await.ok() } else { None };
         let publisher = |port: &Publication| publishers.as_ref()?(port.port, port.protocol, port.host_ip);
         let mut withheld = BTreeSet::new();
         let mut ports = Vec::with_capacity(exposure.ports.len());
         for port in &exposure.ports {
-            let sockets = if port.protocol == Protocol::Tcp { &tcp } else { &*udp };
-            match is_beyond(port) && (sockets.contains(&port.port) || publisher(port).is_some()) {
-                true => _ = withheld.insert((port.port, port.protocol)),
-                false => ports.push(port.clone()),
+            let listeners = if port.protocol == Protocol::Tcp { &*tcp } else { &*udp };
+            if is_beyond(port) && (listeners.conflict(port.host_ip, port.port).is_some() || publisher(port).is_some()) {
+                withheld.insert((port.port, port.protocol));
+                continue;
+            }
+            ports.push(port.clone());
+            if port.host_ip.is_none_or(|address| address.is_unspecified()) {
+                ports.extend(listeners.exempt_addresses(port.port).map(|address| port.exemption(address)));
             }
         }
         let mut known = self.withheld.lock().await;
@@ -74,4 +73,16 @@ impl LinuxRuntime {
         *known = withheld;
         ports
     }
+}
+
+fn describe_listener(address: SocketAddr, protocol: Protocol) -> String {
+    let process = roster_agent_network::listener(address, protocol).ok().flatten();
+    let process = process.unwrap_or_else(|| "a process".to_owned());
+    if address.ip().is_unspecified() {
+        return format!("{process} of this host listens on it: stop that one");
+    }
+    format!(
+        "{process} of this host listens on {address}: stop that one, publish on another address as in `ADDRESS:{}:PORT`",
+        address.port()
+    )
 }

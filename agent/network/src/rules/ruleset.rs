@@ -34,6 +34,8 @@ pub(super) enum Action {
     },
     /// To this port of the host.
     Redirect(u16),
+    /// No NAT.
+    Exempt,
 }
 
 /// The elements of the kernel's verdict maps: the chain that each port leads to.
@@ -126,6 +128,7 @@ impl Action {
         match self {
             Self::Dnat { backends, affinity } => Nat::balance(backends.clone(), *affinity, start_position),
             Self::Redirect(port) => vec![Nat::Redirect(*port)],
+            Self::Exempt => Vec::new(),
         }
     }
 }
