@@ -64,12 +64,12 @@ pub async fn watch<R: Runtime>(
     }
 }
 
-/// Returns the time waited, once an update's container has used up its allowance for `post_start` or to become ready.
+/// Returns the time waited, once an update's container has used up its allowance to become ready.
 pub async fn await_timeout<R: Runtime>(runtime: &R, assignment: &Assignment, allowance: StartAllowance) -> Duration {
     let start_period = assignment.spec.readiness.as_ref().and_then(|probe| probe.start_period);
     let for_listeners = assignment.awaited_listeners.as_ref().map_or(LISTEN_TIMEOUT, |awaited| awaited.timeout);
     let limit = start_period.unwrap_or(READINESS_TIMEOUT).max(for_listeners);
-    // A hook may be migrating although the program listens.
+    // A hook may have begun a migration that continues although the program listens.
     let port_ends_start = assignment.listen_ports.is_some() && assignment.spec.post_start.is_empty();
     let (began, mut without_port) = (tokio::time::Instant::now(), Duration::ZERO);
     while began.elapsed() < allowance.duration(limit, without_port) {

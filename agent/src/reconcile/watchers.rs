@@ -119,7 +119,8 @@ impl<R: Runtime> Reconciler<R> {
         }
     }
 
-    /// Times an update's `post_start` and first readiness, from when its healthcheck has passed.
+    /// Times an update's first readiness, from when its healthcheck has passed and `post_start` has ended. A hook has no
+    /// limit, because the file cannot state how long it takes.
     fn limit_readiness(&mut self, assignment: &Assignment) {
         let task = &assignment.task;
         let (Some(local), Some(work)) = (self.tasks.get_mut(task), self.task_work.get_mut(task)) else { return };
@@ -127,6 +128,7 @@ impl<R: Runtime> Reconciler<R> {
         let is_awaited = assignment.update_retries.is_some()
             && matches!(local.phase, Some(Phase::Running(_)))
             && is_observed(assignment, facts)
+            && !facts.awaits_post_start(&assignment.spec)
             && facts.readiness(&assignment.spec) == Readiness::NotReady
             && matches!(facts.health, Health::None | Health::Healthy)
             && self.parts.journal.record(task).is_none_or(|record| record.ready.is_none());

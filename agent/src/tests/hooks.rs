@@ -2,7 +2,7 @@
 
 use roster_model::{spec::Hook, task::TaskState};
 
-use super::*;
+use super::{controller::until, *};
 
 fn hooked(post_start: &[&str], pre_stop: &[&str]) -> TaskSpec {
     let hooks = |commands: &[&str]| {
@@ -64,6 +64,27 @@ async fn hooks_that_hang_do_not_keep_a_container_from_stopping() {
     bench.controller.want(set(2, [stop_task("a", spec())]));
     bench.controller.until_task(&id("a"), |status| status.state == TaskState::Shutdown).await;
     assert_eq!((bench.calls("hook").len(), bench.calls("stop").len()), (2, 1));
+    agent.stop().await;
+}
+
+#[tokio::test]
+async fn a_long_post_start_does_not_fail_an_update() {
+    let bench = Bench::new();
+    let agent = bench.agent();
+    let updated = || Assignment { update_retries: Some(0), ..run_task("a", hooked(&["hang"], &[])) };
+    bench.controller.want(set(1, [updated()]));
+    until("the hook", || if bench.calls("hook").is_empty() { Err(bench.runtime.calls()) } else { Ok(()) }).await;
+    bench.controller.until_task(&id("a"), |status| status.state == TaskState::Running).await;
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(3600)).await;
+    tokio::time::resume();
+
+    // The other task's start shows that the agent has handled its expired timers.
+    bench.controller.want(set(2, [updated(), run_task("b", spec())]));
+    bench.controller.until_task(&id("b"), |status| status.is_up()).await;
+    let status = bench.controller.until_task(&id("a"), |_| true).await;
+    assert_eq!(status.cause.unwrap().to_string(), "its post_start has not finished");
+    assert_eq!((status.state, bench.calls("stop").len()), (TaskState::Running, 0));
     agent.stop().await;
 }
 
