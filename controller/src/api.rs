@@ -393,10 +393,10 @@ impl Control for Api {
         let requester = requester(&request)?;
         let wire::RemoveNodeRequest { node, force } = request.into_inner();
         let node = NodeId::new(node).map_err(invalid_id)?;
-        if !force {
-            node_removal::refuse_last_copies(self, &node).await?;
-        }
-        self.change(requester, Command::RemoveNode { node, force }).await
+        let notes = node_removal::prepare(self, &requester, &node, force).await?;
+        let mut response = self.change(requester, Command::RemoveNode { node, force }).await?;
+        response.get_mut().notes = notes;
+        Ok(response)
     }
 
     async fn watch(&self, request: Request<wire::WatchRequest>) -> Reply<Self::WatchStream> {
@@ -529,7 +529,7 @@ impl Api {
 
     async fn change(&self, requester: Requester, command: Command) -> Reply<wire::ChangeResponse> {
         let changed = refusals::propose(&self.cluster, requester, command).await?;
-        Ok(Response::new(wire::ChangeResponse { version: changed.version.0 }))
+        Ok(Response::new(wire::ChangeResponse { version: changed.version.0, notes: Vec::new() }))
     }
 }
 

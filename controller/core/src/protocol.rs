@@ -9,7 +9,7 @@ use roster_model::feature::Feature;
 /// Raise the upper bound when a message or command that older controllers do not know, or interpret differently, would
 /// break a guarantee. Keep the previous version for one release, to allow rolling upgrades; until every controller in
 /// the state supports the new version, propose nothing that needs it.
-pub const PROTOCOLS: RangeInclusive<u32> = 1..=9;
+pub const PROTOCOLS: RangeInclusive<u32> = 1..=10;
 
 /// The version that added most [`Feature`]s that specs use, `environment_unset`, and the stored
 /// history of updates.
@@ -160,6 +160,9 @@ pub const RECOVERY: u32 = 9;
 
 /// The version that added `Findings::restored` and `Findings::restored_directories`.
 pub const BACKUPS: u32 = 9;
+
+/// The version that added `SnapshotStep::Relocate`.
+pub const SNAPSHOT_RELOCATION: u32 = 10;
 
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {

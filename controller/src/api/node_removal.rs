@@ -1,5 +1,8 @@
-//! Keeps `node rm` from discarding what the state machine does not protect: copies, anonymous volumes, images and sent
-//! files.
+//! Prepares `node rm`. It keeps the removal from discarding what the state machine does not protect: copies, anonymous
+//! volumes, images and sent files.
+
+mod singletons;
+mod snapshots;
 
 use std::sync::Arc;
 
@@ -15,12 +18,22 @@ use roster_model::{
 use tonic::Status;
 
 use super::Api;
-use crate::{leader::images, survey};
+use crate::{cluster::Requester, leader::images, survey};
 
 /// How many volumes or images a refusal names.
 const MAX_NAMED: usize = 5;
 
-pub(super) async fn refuse_last_copies(api: &Api, node: &NodeId) -> Result<(), Status> {
+/// Returns notes for the user. Dropping the future loses nothing.
+pub(super) async fn prepare(
+    api: &Api,
+    requester: &Requester,
+    node: &NodeId,
+    force: bool,
+) -> Result<Vec<String>, Status> {
+    if force {
+        singletons::stop(api, requester, node).await?;
+        return Ok(Vec::new());
+    }
     let state = api.cluster.read();
     // The state machine's own refusals are more important, and it also recognizes a repeated request.
     let removal = Entry::new(api.cluster.now(), Command::RemoveNode { node: node.clone(), force: false });
@@ -33,8 +46,19 @@ pub(super) async fn refuse_last_copies(api: &Api, node: &NodeId) -> Result<(), S
                  --force removes the node anyway"
             )));
         }
-        _ => return Ok(()),
+        _ => return Ok(Vec::new()),
     }
+    refuse_last_copies(api, node).await?;
+    let notes = snapshots::relocate(api, node).await?;
+    if !notes.is_empty() {
+        // Copying takes long enough for another node to fail, or for a user to keep a copy on this one.
+        refuse_last_copies(api, node).await?;
+    }
+    Ok(notes)
+}
+
+async fn refuse_last_copies(api: &Api, node: &NodeId) -> Result<(), Status> {
+    let state = api.cluster.read();
     let refuse = |kind: &str, names: Vec<String>, remedy: &str| {
         if names.is_empty() {
             return Ok(());
@@ -79,16 +103,12 @@ pub(super) async fn refuse_last_copies(api: &Api, node: &NodeId) -> Result<(), S
     )
 }
 
-/// The copies on the node that only a user may delete, the snapshots from before a stack's last change, which no later
-/// one replaces, and the other copies if their volume's own node is lost.
+/// The copies on the node that only a user may delete, and the others if their volume's own node is lost.
 fn irreplaceable_copies(state: &ClusterState, node: &NodeId) -> Vec<String> {
     let mut names = Vec::new();
     for copy in state.volume_copies.values().filter(|copy| copy.node == *node && copy.is_restorable()) {
-        let before_changes = state.copies_of(&copy.of).filter(|it| it.is_restorable() && !it.revisions.is_empty());
         if copy.role == CopyRole::Kept || state.owner_of(&copy.of).is_ok_and(|(owner, _)| !state.node_is_ready(owner)) {
             names.push(copy.name.to_string());
-        } else if before_changes.max_by_key(|other| other.order()) == Some(copy) {
-            names.push(format!("{} (from before the last change, for `rctl rollback --data`)", copy.name));
         }
     }
     names

@@ -36,7 +36,7 @@ pub(super) async fn put(api: &Api, request: Request<wire::PutServiceRequest>) ->
     let found = Box::new(api.findings(&state, &stack, Default::default(), true).await);
     let command = Command::PutStack { stack, prune: false, base: Some(state.version), record, found };
     let changed = api.cluster.change_for(requester, command).await?;
-    Ok(Response::new(wire::ChangeResponse { version: changed.version.0 }))
+    Ok(Response::new(wire::ChangeResponse { version: changed.version.0, notes: Vec::new() }))
 }
 
 /// The stack to plan: like the one that [`put`] applies, it has only this service.

@@ -5,6 +5,7 @@ mod attempt;
 mod backup;
 mod group;
 mod moment;
+mod relocation;
 mod schedule;
 mod scheduled;
 #[cfg(test)]
@@ -149,6 +150,16 @@ impl Snapshots {
             let groups = request.groups(&self.cluster.read())?;
             if let Some(lock) = self.try_lock(groups.iter().flat_map(|group| &group.volumes).cloned().collect_set()) {
                 return Ok((lock, groups));
+            }
+            busy.changed().await.expect("`self` has the sender");
+        }
+    }
+
+    async fn await_lock(&self, volumes: BTreeSet<VolumeName>) -> GroupLock<'_> {
+        let mut busy = self.busy.subscribe();
+        loop {
+            if let Some(lock) = self.try_lock(volumes.clone()) {
+                return lock;
             }
             busy.changed().await.expect("`self` has the sender");
         }

@@ -113,9 +113,12 @@ Examples:
     /// Remove nodes from the cluster, and revoke their certificates
     #[command(after_help = "\
 A node must be Down, or drained and empty. It must not have the only copy of a named or anonymous volume, a pinned \
-directory, sent files, or a loaded or built image. With --force it is removed in any state: replicas that need its \
-data wait for the data, others start elsewhere, and containers still on the node keep running until its agent stops. \
-To rejoin, a host needs a new token (`rctl token create`).
+directory, sent files, or a loaded or built image. If it responds, the snapshots from before a stack's last change are \
+first copied to another node. To rejoin, a host needs a new token (`rctl token create`).
+
+With --force it is removed in any state, and nothing is copied: replicas that need its data wait for the data, others \
+start elsewhere, and containers still on the node keep running until its agent stops. A node that responds and has \
+singletons is first drained, and stops those.
 
 A controller on the same host stays a member until `rctl cluster remove`.
 

@@ -4,12 +4,18 @@ mod controllers;
 mod drain;
 mod drain_volumes;
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    io::{self, IsTerminal},
+    pin::pin,
+    time::Duration,
+};
 
 use roster_client::{Client, ConnectOptions, Transport};
 use roster_model::{node::Node, time::Timestamp, units::HumanDuration};
 use roster_proto::wire::{self, node::Availability};
 use roster_views::{cluster::brake_warning, node::NodeView};
+use tokio::time::timeout;
 
 use super::{
     fault,
@@ -21,8 +27,11 @@ use crate::{
     cli::{self, Label, LabelChange, Listing, Maintain, RemoveNodes},
     commands,
     error::{Error, Outcome},
-    render::{Format, cluster, list as lists, style::BUSY, table::clean},
+    render::{Format, cluster, list as lists, notice, style::BUSY, table::clean},
 };
+
+/// Most removals take less time, and need no explanation.
+const REMOVAL_NOTE_DELAY: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(args: cli::Node, options: &ConnectOptions) -> Result<Outcome, Error> {
     let connect = async || roster_client::control(options).await;
@@ -171,8 +180,9 @@ async fn remove(args: RemoveNodes, transport: &Transport) -> Result<Outcome, Err
     let known = listed(client).await?.nodes;
     let volumes = volume::listed(&mut roster_client::volumes_over(transport.clone()), Vec::new(), false).await?;
     for node in nodes.nodes {
-        client.remove_node(wire::RemoveNodeRequest { node: node.clone(), force }).await?;
+        let notes = request_removal(client, &node, force).await?.notes;
         write_out(&format!("removed {node}\n"))?;
+        notes.iter().for_each(|note| notice::note(note));
         if let Some(removed) = known.iter().find(|known| known.id.as_str() == node) {
             controllers::warn_if_one_remains(transport, removed).await;
         }
@@ -187,4 +197,18 @@ async fn remove(args: RemoveNodes, transport: &Transport) -> Result<Outcome, Err
         }
     }
     Ok(Outcome::Done)
+}
+
+async fn request_removal(client: &mut Client, node: &str, force: bool) -> Result<wire::ChangeResponse, Error> {
+    let mut removal = pin!(client.remove_node(wire::RemoveNodeRequest { node: node.to_owned(), force }));
+    if let Ok(response) = timeout(REMOVAL_NOTE_DELAY, &mut removal).await {
+        return Ok(response?.into_inner());
+    }
+    // A script's output must not depend on how busy the cluster is.
+    if io::stderr().is_terminal() {
+        let awaited =
+            if force { "its singletons have stopped" } else { "its data is checked, and any snapshots are copied" };
+        anstream::eprintln!("Waiting to remove {node} until {awaited}.");
+    }
+    Ok(removal.await?.into_inner())
 }

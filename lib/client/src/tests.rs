@@ -53,7 +53,7 @@ impl tower::Service<Request<Body>> for Controller {
                     if answer.as_ref().is_err_and(|status| status.message() == SILENCE) {
                         std::future::pending::<()>().await;
                     }
-                    answer.map(|version| tonic::Response::new(wire::ChangeResponse { version }))
+                    answer.map(|version| tonic::Response::new(wire::ChangeResponse { version, notes: Vec::new() }))
                 }
             });
             Ok(tonic::server::Grpc::new(codec).unary(change, request).await)

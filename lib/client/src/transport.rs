@@ -117,6 +117,11 @@ impl Transport {
     }
 }
 
+/// Calls that wait for agents or for the local controller have no deadline. The others only write a log entry.
+fn takes_long(kind: Kind, path: &str) -> bool {
+    matches!(kind, Kind::Agents | Kind::Own) || path == "/roster.v1.Control/RemoveNode"
+}
+
 fn connect_error(failures: &[Failure]) -> Error {
     match failures {
         [one] if one.not_root => Error::NotRoot { endpoint: one.endpoint.to_string() },
@@ -238,12 +243,8 @@ impl Shared {
             }
         };
         let answer = open.channel.clone().oneshot(Request::from_parts(parts.clone(), body));
-        // Calls to agents and to the local controller can take long, so they have no deadline. The others only write a
-        // log entry.
-        let answer = match kind {
-            Kind::Agents | Kind::Own => Ok(answer.await),
-            _ => timeout_at(deadline, answer).await,
-        };
+        let answer =
+            if takes_long(kind, parts.uri.path()) { Ok(answer.await) } else { timeout_at(deadline, answer).await };
         match answer {
             Ok(Ok(response)) => {
                 clock::note(response.headers());

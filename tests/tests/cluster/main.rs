@@ -33,6 +33,7 @@ mod leaderless;
 mod linearizable;
 mod links;
 mod membership;
+mod node_removal;
 mod operations;
 mod order;
 mod overlay;

@@ -42,6 +42,9 @@ pub enum SnapshotStep {
     KeepAll { volume: VolumeName },
     /// The snapshots of this volume and of others of its stack could not be taken at one moment.
     NoteSeparate { volume: VolumeName, cause: String },
+    /// Each key is a snapshot's copy, and its value an incoming copy on another node that now has the same data and
+    /// replaces it.
+    Relocate { copies: BTreeMap<VolumeName, VolumeName> },
 }
 
 /// The scheduled attempts that have failed since a volume's last snapshot.

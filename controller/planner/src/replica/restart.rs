@@ -84,7 +84,7 @@ pub(crate) fn decide(state: &ClusterState, service: &Service, last: &Task, next:
 }
 
 /// Whether the task must not be replaced: it is a one-off or a plain container, a job's run with a superseded spec, or has `restart: "no"`.
-pub(crate) fn runs_once(service: &Service, task: &Task) -> bool {
+pub fn runs_once(service: &Service, task: &Task) -> bool {
     let never = service.spec.restart.condition == RestartCondition::Never;
     !service.is_applied() || service.awaits_run() || never && task.spec_version == service.spec_version
 }

@@ -182,7 +182,7 @@ async fn change(
         return Err(status);
     }
     let bytes: usize = request.get_ref().replicas.keys().map(String::len).sum();
-    let mut response = tonic::Response::new(wire::ChangeResponse { version: bytes as u64 });
+    let mut response = tonic::Response::new(wire::ChangeResponse { version: bytes as u64, notes: Vec::new() });
     response.metadata_mut().insert("x-asked-with", request.metadata().get("x-extra").cloned().expect("the extra"));
     Ok(response)
 }

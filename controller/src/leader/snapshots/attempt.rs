@@ -164,7 +164,7 @@ impl<'a> Attempt<'a> {
     }
 }
 
-async fn content(
+pub(super) async fn content(
     snapshots: &Snapshots,
     node: &NodeId,
     place: &wire::VolumePlace,

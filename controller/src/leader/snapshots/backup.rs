@@ -87,13 +87,7 @@ impl Snapshots {
             // This name stands for the stack's bind mounts.
             volumes.insert(VolumeName::of_backup(name.as_str()));
         }
-        let mut busy = self.busy.subscribe();
-        let _lock = loop {
-            if let Some(lock) = self.try_lock(volumes.clone()) {
-                break lock;
-            }
-            busy.changed().await.expect("`self` has the sender");
-        };
+        let _lock = self.await_lock(volumes).await;
         let mut by_node: BTreeMap<NodeId, Vec<wire::DataItem>> = BTreeMap::new();
         for item in &items {
             let node = NodeId::new(location(item).node).map_err(|error| Failure::Permanent(error.to_string()))?;

@@ -212,15 +212,59 @@ fn stacks_survive_the_host_with_the_only_controller() {
 
 #[test]
 #[ignore = "needs root"]
-fn the_snapshot_from_before_the_last_change_keeps_its_node_in_the_cluster() {
-    let cluster = TestCluster::up(2, 1);
-    let spec = super::spec("x-snapshots: 1h");
-    cluster.ok(&["node", "pause", "h2"]);
-    cluster.apply(&spec);
-    cluster.apply(&spec.replace("sleep inf", "sleep 1d"));
-    cluster.ok(&["node", "drain", "h2"]);
-    assert_refused(&cluster, &["node", "rm", "h2"], "for `rctl rollback --data`");
+fn node_rm_moves_the_snapshot_from_before_the_last_change() {
+    let cluster = TestCluster::up(3, 1);
+    change_after_snapshot(&cluster);
+    for _ in 0..2 {
+        let holder = holder_of_snapshot(&cluster);
+        cluster.ok(&["node", "drain", &holder]);
+        let removed = cluster.rctl(&["node", "rm", &holder]);
+        assert!(removed.code == 0 && removed.stderr.contains("shop_wal.snapshot-"), "{removed:?}");
+        assert_ne!(holder_of_snapshot(&cluster), holder);
+    }
+    assert_eq!(holder_of_snapshot(&cluster), "h1", "the volume's own node is the last resort");
+    cluster.ok(&["rollback", "--data", "--yes", "--settle=1s", "shop"]);
+    super::assert_has(&cluster, "before");
     cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn node_rm_keeps_a_snapshot_that_fits_nowhere_and_reports_one_on_a_down_node() {
+    let cluster = TestCluster::up_with_short_heartbeat(2, 1);
+    let disk = super::SmallDirectory::mount(&super::directory(&cluster, "h1"), "8m");
+    change_after_snapshot(&cluster);
+    cluster.ok(&["exec", "db", "sh", "-c", "head -c 7500000 /dev/zero > /data/filler"]);
+    cluster.ok(&["node", "drain", "h2"]);
+    assert_refused(&cluster, &["node", "rm", "h2"], "has space for only");
+    assert_eq!(holder_of_snapshot(&cluster), "h2");
+
+    cluster.kill("h2");
+    cluster.until_nodes("Down", &["h2"]);
+    let removed = cluster.rctl(&["node", "rm", "h2"]);
+    assert!(removed.code == 0 && removed.stderr.contains("stays on the disk of h2"), "{removed:?}");
+    super::assert_has(&cluster, "after");
+    drop(disk);
+    cluster.down();
+}
+
+/// Runs the stack on h1, with other data before and after its last change.
+fn change_after_snapshot(cluster: &TestCluster) {
+    let pinned = "network_mode: none, deploy: {placement: {constraints: [node.hostname == h1]}}";
+    let spec = super::spec("x-snapshots: 1h").replace("network_mode: none", pinned);
+    cluster.apply(&spec);
+    super::write(cluster, "before");
+    cluster.apply(&spec.replace("sleep inf", "sleep 1d"));
+    super::write(cluster, "after");
+}
+
+#[track_caller]
+fn holder_of_snapshot(cluster: &TestCluster) -> String {
+    let mut copies = super::volumes(cluster);
+    copies.retain(|copy| copy["copy_of"] == "shop_data" && copy["copy_role"] == "automatic");
+    copies.retain(|copy| copy["copy_reason"] == "snapshot before revision 2");
+    assert_eq!(copies.len(), 1, "{copies:?}");
+    owner(cluster, copies[0]["name"].as_str().unwrap())
 }
 
 #[test]

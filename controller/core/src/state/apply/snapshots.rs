@@ -35,6 +35,7 @@ impl Edit<'_> {
                     }
                 }
             }
+            SnapshotStep::Relocate { copies } => self.relocate_snapshot(copies)?,
             SnapshotStep::Miss { volume, cause } => self.miss_snapshot(volume, cause),
             SnapshotStep::KeepAll { volume } => self.keep_snapshots(volume),
             SnapshotStep::NoteSeparate { volume, cause } => {
@@ -135,6 +136,21 @@ impl Edit<'_> {
                 }
             }
             self.set_missed_snapshots(&volume, None);
+        }
+        Ok(())
+    }
+
+    fn relocate_snapshot(&mut self, copies: &BTreeMap<VolumeName, VolumeName>) -> Result<(), Refusal> {
+        for (old, new) in copies {
+            let old = self.state.volume_copies.get(old).filter(|copy| copy.is_restorable()).cloned();
+            let new = self.state.volume_copies.get(new).filter(|copy| copy.role == CopyRole::Incoming).cloned();
+            let (old, new) = old.zip(new).ok_or(Refusal::SnapshotOutdated)?;
+            // A revert may be reading the old copy.
+            if self.state.move_of(&old.of).is_some() {
+                return Err(Refusal::VolumeMoving(old.of.clone()));
+            }
+            self.put_copy(VolumeCopy { name: new.name.clone(), node: new.node.clone(), ..VolumeCopy::clone(&old) });
+            self.change_copy_role(&old.name, old.role, CopyRole::Discarded);
         }
         Ok(())
     }
