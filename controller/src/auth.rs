@@ -1,10 +1,10 @@
 //! Authentication and authorisation: a layer in front of every service.
 //!
 //! Guarantees: only calls that [`policy`] allows get through; only a controller is trusted to call on behalf of another
-//! caller; a certificate that is revoked, expired or from a removed CA is rejected, also on connections that are
-//! already open; a container's call ends when its grant no longer allows it; no caller has more concurrent calls than
-//! [`concurrency_limit`] allows; every refusal is logged with the caller and the method. Every admitted request has an
-//! [`Origin`].
+//! caller; a certificate that is revoked, expired, from a removed CA or of an unknown user is rejected, also on
+//! connections that are already open; a container's call ends when its grant no longer allows it; no caller has more
+//! concurrent calls than [`concurrency_limit`] allows; every refusal is logged with the caller and the method. Every
+//! admitted request has an [`Origin`].
 //!
 //! Not here: checks that depend on a call's content, such as which node an agent acts for (the dispatcher checks that).
 
@@ -49,7 +49,7 @@ use self::{
         ConcurrencyLimit, MAX_ANONYMOUS_CALLS, MAX_CONTAINER_CALLS, MAX_USER_CALLS, Permit, until_sent,
     },
     policy::{Access, access, action, article},
-    signer::Signer,
+    signer::{Signer, SignerError},
 };
 use crate::{
     forward::{Origin, ROOT},
@@ -65,6 +65,14 @@ const LOOPBACK: &str = "a caller by loopback";
 pub(crate) struct Caller {
     who: Principal,
     address: Option<SocketAddr>,
+    /// The connection began while this controller could not tell whether its state [lacks the user](may_lack_user).
+    may_be_lagging: bool,
+}
+
+impl Caller {
+    fn new(who: Principal, address: Option<SocketAddr>) -> Self {
+        Self { who, address, may_be_lagging: false }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -123,6 +131,12 @@ impl AuthLayer {
             let checked = signer.check(certificate.subject.role, &state, &own.authorities);
             // Retryable, because a member that has renewed its certificate may still use an older connection.
             checked.map_err(|error| retry_safe(error.to_string()))?;
+        }
+        if let Principal::Member(certificate, _) = &caller.who
+            && caller.may_be_lagging
+            && may_lack_user(&state, certificate)
+        {
+            return Err(retry_safe(SignerError::Lagging.to_string()));
         }
         if let Some(origin) = Self::container(&state, caller, headers)? {
             return containers::authorize(origin, path);
@@ -278,11 +292,26 @@ fn refuse_holder(state: &ClusterState, role: Role, name: &str) -> Result<(), Str
         return Err(removed(&holder));
     }
     match (&holder, state.security.users.get(name)) {
-        (Holder::User(name), Some(user)) if !same_role(user.role, role) => {
-            Err(format!("user {name} is {} now: the certificate is for another role", user.role))
-        }
+        (Holder::User(name), Some(user)) if !same_role(user.role, role) => Err(format!(
+            "user {name} is {} now: the certificate is for another role; an admin issues another with `rctl user add`",
+            user.role
+        )),
+        (Holder::User(name), None) => Err(format!(
+            "the cluster has no user {name}, as after restoring a backup from before the user was added: an admin \
+             issues new credentials with `rctl user add {name} --role {role}`. Without an admin, run that with sudo on \
+             a controller's host"
+        )),
         _ => Ok(()),
     }
+}
+
+/// Whether a user's certificate is refused although the state has not revoked it. The `rctl user add` that issued it
+/// was then either lost, or this controller has yet to apply it.
+fn may_lack_user(state: &ClusterState, certificate: &Certificate) -> bool {
+    let (role, name) = (certificate.subject.role, &certificate.subject.name);
+    role.is_person()
+        && !state.security.is_revoked(&holder(role, name), certificate.logical_time)
+        && refuse_holder(state, role, name).is_err()
 }
 
 fn is_removed(state: &ClusterState, certificate: &Certificate) -> bool {

@@ -18,7 +18,8 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{
-    Caller, Connections, Principal, connections::Place, refuse_certificate, signer::Signer, stream::AcceptedStream,
+    Caller, Connections, Principal, connections::Place, may_lack_user, refuse_certificate, signer::Signer,
+    stream::AcceptedStream,
 };
 use crate::{
     cluster::Cluster,
@@ -35,7 +36,7 @@ const ACCEPTED_QUEUE: usize = 16;
 
 /// Connections from root and the controller's own user. The stream never ends.
 pub(crate) fn local_connections(socket: &UnixSocket) -> impl Stream<Item = io::Result<AcceptedStream>> {
-    let caller = Caller { who: Principal::Local, address: None };
+    let caller = Caller::new(Principal::Local, None);
     socket.connections().map(move |stream| stream.map(|stream| AcceptedStream::unix(stream, caller.clone())))
 }
 
@@ -44,7 +45,7 @@ pub(crate) fn local_connections(socket: &UnixSocket) -> impl Stream<Item = io::R
 pub(crate) fn plain_connections(listener: &TcpListener) -> impl Stream<Item = io::Result<AcceptedStream>> {
     futures::stream::unfold(listener, |listener| async move {
         let (stream, address) = accept(listener).await;
-        let caller = Caller { who: Principal::Loopback, address: Some(address) };
+        let caller = Caller::new(Principal::Loopback, Some(address));
         Some((Ok(AcceptedStream::plain(stream, caller)), listener))
     })
 }
@@ -123,6 +124,14 @@ async fn handshake(
     };
     let shown = stream.get_ref().1.peer_certificates();
     let member = certificate.map(Arc::new).zip(shown.and_then(|chain| Signer::find(&identity, chain)));
+    let may_be_lagging = match &member {
+        // Catching up comes first, because a member's connection is closed while its certificate is refused.
+        Some((certificate, _)) if may_lack_user(&cluster.read(), certificate) => {
+            let caught_up = tokio::time::timeout(HANDSHAKE_TIMEOUT, cluster.read_linearizable());
+            !matches!(place.ended.run_until_cancelled(caught_up).await?, Ok(Ok(_)))
+        }
+        _ => false,
+    };
     if let Err(full) = place.settle(member.as_ref()) {
         let subject = member.map(|(certificate, _)| certificate.subject.to_string());
         tracing::warn!(%address, subject, reason = %full, "refused a connection");
@@ -139,7 +148,7 @@ async fn handshake(
             (Principal::Member(certificate, signer), left)
         }
     };
-    let caller = Caller { who, address: Some(address) };
+    let caller = Caller { who, address: Some(address), may_be_lagging };
     Some(AcceptedStream::tls(stream, caller, place, tokio::time::sleep(stays)))
 }
 

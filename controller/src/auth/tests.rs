@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use roster_controller_core::state::{
-    AuthorityRecord, Security,
+    AuthorityRecord, Grant, Security,
     command::{Command, Entry},
 };
 use roster_model::id::Version;
@@ -11,7 +11,6 @@ use roster_tls::{Authority, Identity, Subject};
 
 use super::{
     connections::{Full, MAX_ANONYMOUS, MAX_HANDSHAKES, MAX_PER_SUBJECT},
-    signer::SignerError,
     *,
 };
 
@@ -34,7 +33,7 @@ fn certificate(role: Role, name: &str) -> Arc<Certificate> {
 }
 
 fn member(role: Role, name: &str) -> Caller {
-    Caller { who: Principal::Member(certificate(role, name), signer(1)), address: None }
+    Caller::new(Principal::Member(certificate(role, name), signer(1)), None)
 }
 
 fn auth(commands: Vec<Command>) -> AuthLayer {
@@ -61,6 +60,24 @@ fn ask(auth: &AuthLayer, caller: &Caller, path: &str, for_whom: Option<&str>) ->
     auth.admit(caller, path, &headers).map_err(|status| status.code())
 }
 
+fn add_user(name: &str, role: UserRole, serial: &str) -> Command {
+    let grant = Grant {
+        serial: serial.to_owned(),
+        request: [0; 32],
+        authority: [0; 32],
+        issued: Timestamp(10),
+        logical_time: None,
+        expires: now().plus(DAY),
+    };
+    Command::PutUser { name: name.to_owned(), role, grant, access_ends: None, revokes_until: None }
+}
+
+fn auth_with_users() -> AuthLayer {
+    let users =
+        [("v", UserRole::Viewer), ("o", UserRole::Operator), ("eve", UserRole::Operator), ("a", UserRole::Admin)];
+    auth(users.map(|(name, role)| add_user(name, role, "01")).into())
+}
+
 const APPLY: &str = "/roster.v1.Control/Apply";
 const LIST: &str = "/roster.v1.Control/ListTasks";
 const TOKEN: &str = "/roster.v1.Cluster/CreateToken";
@@ -71,31 +88,25 @@ const INIT: &str = "/roster.v1.Local/Init";
 
 #[test]
 fn each_role_may_call_only_its_methods() {
-    let auth = auth(vec![]);
+    let auth = auth_with_users();
     let open = |caller: &Caller| {
         let all = [APPLY, LIST, TOKEN, SESSION, RAFT, ENROLL, INIT];
         all.into_iter().filter(|path| ask(&auth, caller, path, None).is_ok()).collect::<Vec<_>>()
     };
-    assert_eq!(
-        open(&Caller { who: Principal::Local, address: None }),
-        [APPLY, LIST, TOKEN, SESSION, RAFT, ENROLL, INIT]
-    );
-    assert_eq!(open(&Caller { who: Principal::Stranger, address: None }), [ENROLL]);
+    assert_eq!(open(&Caller::new(Principal::Local, None)), [APPLY, LIST, TOKEN, SESSION, RAFT, ENROLL, INIT]);
+    assert_eq!(open(&Caller::new(Principal::Stranger, None)), [ENROLL]);
     assert_eq!(open(&member(Role::Viewer, "v")), [LIST, ENROLL]);
     assert_eq!(open(&member(Role::Operator, "o")), [APPLY, LIST, ENROLL]);
     assert_eq!(open(&member(Role::Admin, "a")), [APPLY, LIST, TOKEN, ENROLL]);
     assert_eq!(open(&member(Role::Agent, "vm1")), [SESSION, ENROLL]);
     assert_eq!(open(&member(Role::Controller, "c1")), [RAFT, ENROLL]);
-    assert_eq!(
-        ask(&auth, &Caller { who: Principal::Stranger, address: None }, LIST, None),
-        Err(tonic::Code::Unauthenticated)
-    );
+    assert_eq!(ask(&auth, &Caller::new(Principal::Stranger, None), LIST, None), Err(tonic::Code::Unauthenticated));
     assert_eq!(ask(&auth, &member(Role::Agent, "vm1"), LIST, None), Err(tonic::Code::PermissionDenied));
 }
 
 #[test]
 fn only_controllers_speak_for_others() {
-    let auth = auth(vec![]);
+    let auth = auth_with_users();
     let controller = member(Role::Controller, "c1");
     let origin = ask(&auth, &controller, APPLY, Some("operator/eve")).expect("admitted");
     assert_eq!(origin, Origin { caller: "operator/eve".to_owned(), forwarded: true });
@@ -117,21 +128,7 @@ fn only_controllers_speak_for_others() {
 
 #[test]
 fn revoked_or_expired_certificates_are_rejected() {
-    let grant = |serial: &str| roster_controller_core::state::Grant {
-        serial: serial.to_owned(),
-        request: [0; 32],
-        authority: [0; 32],
-        issued: Timestamp(10),
-        logical_time: None,
-        expires: now().plus(DAY),
-    };
-    let add = |role, serial| Command::PutUser {
-        name: "eve".to_owned(),
-        role,
-        grant: grant(serial),
-        access_ends: None,
-        revokes_until: None,
-    };
+    let add = |role, serial| add_user("eve", role, serial);
     let eve = member(Role::Admin, "eve");
     assert!(ask(&auth(vec![add(UserRole::Admin, "01")]), &eve, LIST, None).is_ok());
     let removed = auth(vec![add(UserRole::Admin, "01"), Command::RemoveUser { name: "eve".to_owned() }]);
@@ -145,8 +142,29 @@ fn revoked_or_expired_certificates_are_rejected() {
 
     let mut expired = Certificate::clone(&certificate(Role::Admin, "ann"));
     expired.expires = now();
-    let expired = Caller { who: Principal::Member(Arc::new(expired), signer(1)), address: None };
-    assert_eq!(ask(&auth(vec![]), &expired, LIST, None), Err(tonic::Code::Unauthenticated));
+    let expired = Caller::new(Principal::Member(Arc::new(expired), signer(1)), None);
+    assert_eq!(
+        ask(&auth(vec![add_user("ann", UserRole::Admin, "01")]), &expired, LIST, None),
+        Err(tonic::Code::Unauthenticated)
+    );
+}
+
+#[test]
+fn an_unknown_user_is_rejected_also_in_a_forwarded_call() {
+    let (auth, late) = (auth_with_users(), member(Role::Admin, "late"));
+    assert_eq!(ask(&auth, &late, LIST, None), Err(tonic::Code::Unauthenticated));
+    let forwarded = ask(&auth, &member(Role::Controller, "c1"), APPLY, Some("admin/late"));
+    assert_eq!(forwarded, Err(tonic::Code::Unauthenticated));
+}
+
+#[test]
+fn a_lagging_controller_rejects_only_revoked_users_for_good() {
+    let late = Caller { may_be_lagging: true, ..member(Role::Admin, "late") };
+    assert_eq!(ask(&auth(vec![]), &late, LIST, None), Err(tonic::Code::Unavailable));
+    let add = || add_user("late", UserRole::Admin, "01");
+    assert!(ask(&auth(vec![add()]), &late, LIST, None).is_ok());
+    let removed = auth(vec![add(), Command::RemoveUser { name: "late".to_owned() }]);
+    assert_eq!(ask(&removed, &late, LIST, None), Err(tonic::Code::Unauthenticated));
 }
 
 #[test]
@@ -270,7 +288,7 @@ fn removing_a_ca_closes_its_connections() {
 #[test]
 fn a_loopback_caller_is_an_admin_and_not_root() {
     let auth = auth(vec![]);
-    let caller = Caller { who: Principal::Loopback, address: None };
+    let caller = Caller::new(Principal::Loopback, None);
     assert!(ask(&auth, &caller, TOKEN, None).is_ok());
     assert_eq!(ask(&auth, &caller, INIT, None), Err(tonic::Code::PermissionDenied));
 }
@@ -302,12 +320,12 @@ fn a_removal_that_the_other_controller_has_not_heard_of_counts() {
 
 #[test]
 fn concurrent_calls_are_limited_per_caller() {
-    let auth = auth(vec![]);
+    let auth = auth(vec![add_user("eve", UserRole::Viewer, "01")]);
     let turn = |caller: &Caller| {
         let origin = auth.admit(caller, "/grpc.health.v1.Health/Check", &HeaderMap::new()).expect("everybody's");
         auth.turn(caller, &origin).map_err(|status| status.code())
     };
-    let at = |port| Caller { who: Principal::Stranger, address: Some(([127, 0, 0, 1], port).into()) };
+    let at = |port| Caller::new(Principal::Stranger, Some(([127, 0, 0, 1], port).into()));
     let held: Vec<_> = (0..MAX_ANONYMOUS_CALLS).map(|_| turn(&at(1)).expect("there is room")).collect();
     assert_eq!(turn(&at(1)).expect_err("one too many"), tonic::Code::ResourceExhausted);
     assert!(turn(&at(2)).is_ok(), "another connection");

@@ -1,12 +1,16 @@
 //! The end of a user's access.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    path::Path,
+    time::{Duration, SystemTime},
+};
 
 use roster_model::time::Timestamp;
 use roster_tests::{
     cluster::bin,
     drive::{Output, Rctl},
     lab::cluster::TestCluster,
+    wait,
 };
 
 #[test]
@@ -40,4 +44,69 @@ fn no_renewal_passes_the_end_of_access() {
     assert_eq!(listed()["expires"], end);
     assert!(cluster.ok(&["user", "ls"]).contains("ACCESS ENDS"));
     assert!(cluster.ok(&["events"]).contains("user ann renewed a certificate until "));
+}
+
+fn add_admin(admin: &impl Rctl, name: &str, file: &Path) {
+    admin.ok(&["user", "add", name, "--role=admin", &format!("--out={}", file.display())]);
+}
+
+/// Lists the users with these credentials, at one host's controller.
+fn list_users(cluster: &TestCluster, host: &str, credentials: &Path, timeout: &str) -> Output {
+    cluster.rctl(&[
+        &format!("--credentials={}", credentials.display()),
+        &format!("--endpoint={}", cluster.host(host).peer_address()),
+        &format!("--request-timeout={timeout}"),
+        "user",
+        "ls",
+    ])
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_user_who_is_newer_than_a_restored_backup_has_no_access() {
+    let cluster = TestCluster::without_agents(1, 1);
+    let (root, home) = (cluster.on("h1"), tempfile::tempdir().unwrap());
+    let [backup, early, late, again] = ["backup", "early", "late", "again"].map(|name| home.path().join(name));
+    add_admin(&root, "early", &early);
+    root.ok(&["cluster", "backup", &backup.to_string_lossy()]);
+    add_admin(&root, "late", &late);
+    assert_eq!(list_users(&cluster, "h1", &late, "30s").code, 0);
+
+    root.ok(&["cluster", "restore", "--force", &backup.to_string_lossy()]);
+    let listed = wait::until("the restored controller", || {
+        let listed = list_users(&cluster, "h1", &early, "30s");
+        if listed.code == 0 { Ok(listed.stdout) } else { Err(listed) }
+    });
+    assert!(listed.contains("early") && !listed.contains("late"), "{listed}");
+    let refused = list_users(&cluster, "h1", &late, "30s");
+    assert!(refused.code == 1 && refused.stderr.contains("`rctl user add late --role admin`"), "{refused:?}");
+
+    add_admin(&root, "late", &again);
+    assert_eq!(list_users(&cluster, "h1", &again, "30s").code, 0);
+    let refused = list_users(&cluster, "h1", &late, "30s");
+    assert!(refused.code == 1 && refused.stderr.contains("was replaced"), "{refused:?}");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_lagging_controller_does_not_reject_a_new_user() {
+    let cluster = TestCluster::without_agents(3, 3);
+    wait::until("three voters", || {
+        let status = cluster.rctl(&["cluster", "status"]).stdout;
+        if status.matches("  voter  ").count() == 3 { Ok(()) } else { Err(status) }
+    });
+    let (leader, home) = (cluster.leader(), tempfile::tempdir().unwrap());
+    let followers: Vec<_> = ["h1", "h2", "h3"].into_iter().filter(|host| *host != leader).collect();
+    let (lagging, credentials) = (followers[0], home.path().join("ann"));
+    cluster.cut_between(lagging, &leader);
+    cluster.cut_between(lagging, followers[1]);
+    add_admin(&cluster.on(&leader), "ann", &credentials);
+
+    let unanswered = list_users(&cluster, lagging, &credentials, "4s");
+    assert!(unanswered.code != 0 && !unanswered.stderr.contains("no user"), "{unanswered:?}");
+    cluster.heal();
+    let listed = list_users(&cluster, lagging, &credentials, "60s");
+    assert!(listed.code == 0 && listed.stdout.contains("ann"), "{listed:?}");
+    cluster.down();
 }

@@ -72,16 +72,16 @@ impl ClusterApi {
         Ok(Response::new(credentials(&self.cluster.read(), signed.certificate, 0)))
     }
 
-    /// `None` for a new user.
+    /// A name that the state does not have may have certificates too, from changes that a restore has lost.
     fn revocation_of_earlier_certificates(
         &self,
         state: &ClusterState,
         name: &str,
     ) -> Result<Option<Timestamp>, Status> {
-        if !state.security.users.contains_key(name) {
-            return Ok(None);
-        }
         if let Err(status) = all_know(state, REPLACED_CERTIFICATES, "cannot replace a user's certificate") {
+            if !state.security.users.contains_key(name) {
+                return Ok(None);
+            }
             return Err(Status::failed_precondition(format!(
                 "{}; or run `rctl user rm {name}` first",
                 status.message()

@@ -44,9 +44,9 @@ async fn only_currently_valid_certificates_of_our_ca_are_accepted() {
     is_not_heard(&cluster, &signed(&ours, &real, "abcdefghij234567", admin, "other-ann", now)).await;
     logged(&["refused a connection", "admin/other-ann", "abcdefghij234567"]).await;
 
-    list(cluster.member(&signed(&ours, &real, id, admin, "right-ann", now)).await)
-        .await
-        .expect("all is as it should be");
+    // Unlike the others, this one needs a user, and must be newer than the certificates that adding the user revoked.
+    let later = now + Duration::from_secs(5);
+    list(cluster.member(&signed(&ours, &real, id, admin, "ann", later)).await).await.expect("all is as it should be");
     cluster.stop().await;
 }
 
