@@ -256,11 +256,17 @@ unpack_package() (
     dpkg-deb --fsys-tarfile "$1"_*.deb | tar -x "${@:3}" && rm "$1"_*.deb
 )
 
+# for_dependencies DIRECTORY COMMAND...: runs the command in a target directory's debug build, with the paths of the
+# third-party crates.
+for_dependencies() (
+    cd "$1/debug" && find build .fingerprint deps -mindepth 1 -maxdepth 1 \( -type d -o -name '*.*' \) \
+        ! -name '*roster*' ! -name '*rctl*' ! -name '*.o' -exec "${@:2}" {} +
+)
+
 # copy_dependencies DIRECTORY: fills a new target directory with the third-party crates that were built for the tests.
 copy_dependencies() {
     mkdir -p "$1/debug"
-    (cd target/debug && find build .fingerprint deps -mindepth 1 -maxdepth 1 \( -type d -o -name '*.*' \) \
-        ! -name '*roster*' ! -name '*rctl*' ! -name '*.o' -exec cp -a --parents -t "$1/debug" {} +)
+    for_dependencies target cp -a --parents -t "$1/debug"
 }
 
 # container_problem DIRECTORY: prints why this process cannot run containers with their files in that directory, or

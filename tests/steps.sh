@@ -3,7 +3,7 @@
 
 declare -A TIERS
 TIERS[quick]="build unit containers cluster"
-TIERS[ci]="tools ${TIERS[quick]} system vm upgrade lints portable"
+TIERS[ci]="tools ${TIERS[quick]} upgrade vm system lints portable"
 TIERS[all]="${TIERS[ci]} simulation nft macos systemd setup release fuzz"
 
 # contains LIST WORD...: whether one of the words is in the list.
@@ -60,17 +60,33 @@ summarize() {
     sed -uE '/^(test .* \.\.\. (ok|ignored.*)|running [0-9]+ tests?|test result: ok\. 0 passed.*|)$/d' | tee "$work/output"
 }
 
+declare -A background_pids
+
+# start_in_background FUNCTION: for work that uses the CPU time that the next steps leave.
+start_in_background() {
+    "$1" &> "$work/$1" < /dev/null &
+    background_pids[$1]=$!
+}
+
+# finish FUNCTION: waits for the function and prints its output, or runs it if it was not started.
+finish() {
+    local code=0
+    [ -n "${background_pids[$1]:-}" ] || start_in_background "$1"
+    wait "${background_pids[$1]}" || code=$?
+    cat "$work/$1"
+    return "$code"
+}
+
+will_run() { contains "${steps[*]}" "$1" && [ -z "$(obstacle "$1")" ]; }
+
 step_tools() { (install_tools); }
 
-# What later steps compile is begun now, with the CPU time that the tests leave.
 step_build() {
+    [ "$tier" = quick ] || restore_dependencies target
     cargo test --locked --workspace --no-run 2>&1 | grep --line-buffered -v '^ *Executable ' || return
-    if contains "${steps[*]}" upgrade && [ -z "$(obstacle upgrade)" ]; then
-        # The step repeats a build that has failed, and shows its errors.
-        releases | xargs -n 1 nice -n 19 tests/upgrade --build &> /dev/null &
-        release_builds=$!
-    fi
-    ! contains "${steps[*]}" lints || start_lints
+    [ "$tier" = quick ] || save_dependencies target
+    ! will_run upgrade || start_in_background build_releases
+    ! will_run lints || start_in_background run_lints
 }
 
 step_unit() {
@@ -88,6 +104,8 @@ step_simulation() {
 }
 
 step_containers() {
+    # This step and the next two mostly wait. The longer form of the VM's tests would outlast them.
+    [ "$tier" != ci ] || ! will_run vm || start_in_background run_vm
     "${CARGO_TEST[@]}" --lib --test={runtime,containers,load} -- --ignored "${NO_SUBPROCESSES[@]}" 2>&1 | summarize
 }
 
@@ -115,12 +133,22 @@ step_named() {
 
 # The tests that need root, except those of the steps `containers` and `cluster`.
 step_system() {
-    local earlier
+    local earlier code=0
     earlier="kind(lib) | binary(/^(runtime|containers|load)$/) | test(/^($(main_mechanisms | paste -sd '|'))$/)"
-    nextest --run-ignored only --filterset "not ($earlier)"
+    nextest --run-ignored only --filterset "not ($earlier)" || code=$?
+    print_slowest "target/nextest/${tier/quick/ci}/junit.xml"
+    return "$code"
 }
 
-step_vm() {
+print_slowest() {
+    echo "The slowest tests:"
+    sed -n 's/.*<testcase name="\([^"]*\)".* time="\([0-9]*\).*/\2 \1/p' "$1" | sort -rn \
+        | awk 'NR <= 20 { printf "%5d s  %s\n", $1, $2 }'
+}
+
+step_vm() { if [ "$tier" = all ]; then run_vm; else finish run_vm; fi; }
+
+run_vm() {
     # Forking ten thousand times takes another minute there.
     local selection=(quick --skip ten_thousand) code=0
     [ "$tier" != all ] || selection=()
@@ -129,23 +157,17 @@ step_vm() {
     skip "the step vm, because this host cannot get Debian's kernel package or QEMU"
 }
 
-step_upgrade() {
-    wait "$release_builds"
-    releases | xargs -n 1 tests/upgrade
+build_releases() { releases | xargs -n 1 nice -n 19 tests/upgrade --build; }
+
+step_upgrade() { finish build_releases && releases | xargs -n 1 tests/upgrade; }
+
+run_lints() {
+    [ "$tier" = quick ] || restore_dependencies target/lint
+    nice -n 19 tests/lint || return
+    [ "$tier" = quick ] || save_dependencies target/lint
 }
 
-start_lints() {
-    nice -n 19 tests/lint &> "$work/lints" < /dev/null &
-    lints=$!
-}
-
-step_lints() {
-    local code=0
-    [ -n "${lints:-}" ] || start_lints
-    wait "$lints" || code=$?
-    cat "$work/lints"
-    return "$code"
-}
+step_lints() { finish run_lints; }
 
 # The archives without openat2, as on macOS.
 step_portable() {

@@ -8,7 +8,7 @@ use roster_util::testing::{busybox, skip_without};
 /// Copies the scripts, and replaces the host's cargo, apt and home directories. `stub FILE SCRIPT` writes a program.
 const SETUP: &str = r#"
     mkdir -p bin tests home/.cargo/bin
-    cp -r "$0/deploy" "$0/Cargo.toml" . && cp "$0"/tests/{run,steps.sh,tools.sh} tests
+    cp -r "$0/deploy" "$0/Cargo.toml" . && cp "$0"/tests/{run,cache.sh,steps.sh,tools.sh} tests
     unset SUDO_USER CARGO_HOME CARGO_BUILD_JOBS ROSTER_BIN
     export PATH=$PWD/bin:$PATH ROSTER_ROOT=$PWD/root ROSTER_TEST_RUN=nested
     stub() { printf '#!/bin/sh\n%s\n' "$2" > "$1" && chmod +x "$1"; }
