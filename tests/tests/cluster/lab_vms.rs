@@ -1,6 +1,4 @@
 //! What happens to VMs in a lab: new addresses, long breaks, wrong clocks, snapshots and cold starts.
-//!
-//! `.ci/run` runs those that `.config/nextest.toml` selects, and `tests/run --all lab_vms::` all of them.
 
 /// Declares two tests for each function, which takes the number of controllers.
 macro_rules! with_one_and_three_controllers {
