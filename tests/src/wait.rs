@@ -12,6 +12,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between checks doubles within this range, because most checks start an `rctl` that competes with the daemons
 /// for the CPUs.
 const BACKOFF: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_millis(160);
+/// A long wait pauses for a tenth of its time so far, up to this.
+const MAX_PAUSE: Duration = Duration::from_millis(500);
 
 /// Polls `look` until it succeeds. On timeout, panics with its last error.
 #[track_caller]
@@ -21,15 +23,15 @@ pub fn until<T, E: Debug>(what: &str, mut look: impl FnMut() -> Result<T, E>) ->
 
 #[track_caller]
 pub fn within<T, E: Debug>(timeout: Duration, what: &str, mut look: impl FnMut() -> Result<T, E>) -> T {
-    let deadline = Instant::now() + timeout;
+    let began = Instant::now();
     let mut pause = *BACKOFF.start();
     loop {
         match look() {
             Ok(found) => return found,
-            Err(last) if Instant::now() >= deadline => {
+            Err(last) if began.elapsed() >= timeout => {
                 panic!("waited {timeout:?} for {what}; last seen: {last:#?}")
             }
-            Err(_) => std::thread::sleep(pause),
+            Err(_) => std::thread::sleep(pause.max(MAX_PAUSE.min(began.elapsed() / 10))),
         }
         pause = (pause * 2).min(*BACKOFF.end());
     }

@@ -116,7 +116,7 @@ fn one_order_serves_all_hosts_and_a_wrong_name_is_explained() {
     });
     assert_eq!(expiry_metric(&cluster, BLOG), 0.0);
 
-    cluster.ok(&["rollback", "shop"]);
+    cluster.ok(&["rollback", "--settle=1s", "shop"]);
     assert_eq!(until_served(&cluster, SHOP, &pebble.root()), certificate, "the removed route's certificate was kept");
     drop(pebble);
     cluster.down();
@@ -234,7 +234,7 @@ fn a_supplied_certificate_is_checked_replaced_and_rolled_back() {
     write_certificate(&cluster, BLOG, 2100);
     cluster.apply(&supplied_stack(BLOG));
     until_served(&cluster, BLOG, &file);
-    cluster.ok(&["rollback", "shop"]);
+    cluster.ok(&["rollback", "--settle=1s", "shop"]);
     assert_eq!(until_served(&cluster, SHOP, &earlier), certificate);
     assert_eq!(pids(&cluster.tasks()), containers);
     cluster.down();

@@ -286,7 +286,7 @@ fn a_tag_is_looked_up_once_for_all_replicas() {
         };
         (1..=replicas).map(|replica| cluster.ok(&look(replica).each_ref().map(String::as_str))).collect()
     };
-    cluster.ok(&["apply", &spec]);
+    cluster.ok(&["apply", "--settle=1s", &spec]);
     assert_eq!(versions(1), ["first\n".to_owned()].into());
 
     // The tag moves to a new image, which takes effect only at the next apply.
@@ -294,12 +294,12 @@ fn a_tag_is_looked_up_once_for_all_replicas() {
     fs::write(registry.directory.path().join("Dockerfile"), dockerfile).expect("ours");
     cluster.ok(&["build", "-t", &name, &registry.directory.path().to_string_lossy()]);
     push(&cluster, &name);
-    cluster.ok(&["scale", "web=3"]);
+    cluster.ok(&["scale", "--settle=1s", "web=3"]);
     assert_eq!(versions(3), ["first\n".to_owned()].into());
     fs::write(&spec, everywhere(&name).replace("mode: global", "replicas: 3")).expect("ours");
     let plan = cluster.rctl(&["plan", &spec]);
     assert!(plan.code == 2 && plan.stdout.contains(&format!("image: {name}@sha256:")), "{plan:?}");
-    cluster.ok(&["apply", &spec]);
+    cluster.ok(&["apply", "--settle=1s", &spec]);
     assert_eq!(versions(3), ["second\n".to_owned()].into());
     assert_eq!(cluster.rctl(&["plan", &spec]).code, 0, "nothing is left to do");
 
@@ -307,7 +307,7 @@ fn a_tag_is_looked_up_once_for_all_replicas() {
     drop(registry);
     let plan = cluster.rctl(&["plan", &spec]);
     assert!(plan.code == 0 && plan.stderr.contains("service web: it keeps the image that it has"), "{plan:?}");
-    cluster.ok(&["rollback", "shop"]);
+    cluster.ok(&["rollback", "--settle=1s", "shop"]);
     assert_eq!(versions(1), ["first\n".to_owned()].into());
     cluster.down();
 }

@@ -71,7 +71,7 @@ fn any_controller_takes_any_request() {
     let cluster = TestCluster::up(3, 3);
     for (number, name) in ["h1", "h2", "h3"].into_iter().enumerate() {
         let file = cluster.spec(&sleepers(&format!("by-{name}"), 1));
-        cluster.on(name).ok(&["apply", "--timeout=60s", &file.to_string_lossy()]);
+        cluster.on(name).ok(&["apply", "--settle=1s", "--timeout=60s", &file.to_string_lossy()]);
         for other in ["h1", "h2", "h3"] {
             let tasks = cluster.on(other).tasks();
             assert_eq!(tasks.len(), number + 1, "{other} answers with what {name} acknowledged");

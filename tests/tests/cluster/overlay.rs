@@ -262,7 +262,7 @@ fn no_connection_is_cut_by_a_restart(cluster: &TestCluster) {
         thread::scope(|scope| {
             let download = || stranger.within(|| get(through, 8081, "/cgi-bin/slow"));
             let downloads: Vec<_> = (0..20).map(|_| scope.spawn(download)).collect();
-            cluster.ok(&["restart", "careful"]);
+            cluster.ok(&["restart", "--settle=1s", "careful"]);
             for download in downloads {
                 let text = download.join().expect("it does not panic").expect("it is not cut");
                 assert!(text.starts_with("1\n2\n") && text.ends_with("25\nend"), "{text}");

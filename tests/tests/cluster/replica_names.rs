@@ -72,7 +72,7 @@ fn templated_host_names_resolve_and_a_single_replica_listens_on_its_service_name
     until_reaches(&cluster, "db.1", "both:8080", "member.1");
     until_reaches(&cluster, "member.1", "member:8080", "member.2");
 
-    cluster.ok(&["scale", "db=2"]);
+    cluster.ok(&["scale", "--settle=1s", "db=2"]);
     until_reaches(&cluster, "db.2", "db:8080", "db.1");
     until_reaches(&cluster, "db.1", "db:8080", "db.2");
     until_reaches(&cluster, "db.1", "primary:8080", "db.2");
@@ -80,7 +80,7 @@ fn templated_host_names_resolve_and_a_single_replica_listens_on_its_service_name
 
     // The first replica's node gets no new task here.
     cluster.apply(ONE_PER_NODE);
-    cluster.ok(&["scale", "web=2"]);
+    cluster.ok(&["scale", "--settle=1s", "web=2"]);
     until_reaches(&cluster, "web.1", "web:8080", "web.2");
 
     stand_in_images::load(&cluster, &["redis"]);

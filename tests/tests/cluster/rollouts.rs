@@ -24,7 +24,7 @@ services:
     stop_grace_period: 2s
     ports: ['8080:8080']
     environment: {{VERSION: '{version}'}}
-    healthcheck: {{test: [CMD, wget, -qO-, '127.0.0.1:8080'], interval: 5s, start_period: 1m, start_interval: 200ms}}
+    healthcheck: {{test: [CMD, wget, -qO-, '127.0.0.1:8080'], interval: 2s, start_period: 1m, start_interval: 200ms}}
     {settings}
     deploy: {{replicas: {replicas}, update_config: {{monitor: 1s, UPDATE}}}}
 "

@@ -222,7 +222,7 @@ fn a_secret_outlives_the_hosts_that_have_its_key() {
     });
     cluster.until_nodes("Ready", &["h1", "h2", "h3"]);
     let on_first = cluster.on("h1");
-    on_first.ok(&["scale", "web=7"]);
+    on_first.ok(&["scale", "--settle=1s", "web=7"]);
     assert_eq!(on_first.ok(&["exec", "web.7", "cat", "/run/secrets/password"]), PASSWORD);
     cluster.down();
 }

@@ -128,7 +128,7 @@ fn changes_to_writable_sent_files_end_with_the_container() {
     assert_eq!(fs::read_to_string(project.0.path().join("web.conf")).expect("read"), "listen 80");
 
     let before = id(&cluster.until_running(1)[0]);
-    cluster.ok(&["restart", "web"]);
+    cluster.ok(&["restart", "--settle=1s", "web"]);
     cluster.until_tasks("a new container", 1, |task| is_running(task) && id(task) != before);
     assert_eq!(content(), "firstlisten 80");
 
@@ -197,7 +197,7 @@ fn a_directory_that_a_service_has_filled_stays_a_bind_mount() {
         project.apply(&cluster, &["--send-files"]);
     }
     shell(&cluster, "echo 3 >> /data/rows");
-    cluster.ok(&["restart", "web"]);
+    cluster.ok(&["restart", "--settle=1s", "web"]);
     assert_eq!(shell(&cluster, "cat /data/rows"), "1\n2\n3\n");
     assert_eq!(fs::read_to_string(project.0.path().join("data/rows")).expect("read"), "1\n2\n3\n");
     cluster.ok(&["rm", "shop"]);

@@ -371,7 +371,7 @@ volumes: {{data: {{name: 'shard-{{{{.Task.Slot}}}}'}}}}
     scale_down();
     cluster.ok(&["volume", "rm", "--force", "shard-1"]);
     cluster.ok(&["node", "drain", "h1"]);
-    cluster.ok(&["scale", "db=1", "shard=1"]);
+    cluster.ok(&["scale", "--settle=1s", "db=1", "shard=1"]);
     cluster.until_tasks("all to run on h2", 3, |task| is_running(task) && task["node"] == "h2");
     assert_eq!(rows(), ["row\n", ""]);
     cluster.down();

@@ -123,7 +123,7 @@ fn what_failed_last_is_kept_until_the_next_failure_and_goes_with_its_service() {
     });
     // Stopping or replacing a healthy container is not a failure.
     cluster.until_running(1);
-    cluster.ok(&["restart", "web.1"]);
+    cluster.ok(&["restart", "--settle=1s", "web.1"]);
     assert_eq!(kept(&cluster), std::slice::from_ref(&id));
 
     // The kept container is removed with its slot.

@@ -66,7 +66,7 @@ fn a_pids_limit_of_minus_one_leaves_only_the_limit_of_the_node() {
     cluster.apply(&stack("pool", "sleep 1000", "pids_limit: -1"));
     assert_eq!(pid(), before);
 
-    cluster.ok(&["restart", "pool/s"]);
+    cluster.ok(&["restart", "--settle=1s", "pool/s"]);
     let fork = "for i in $(seq 60); do sleep 1000 > /dev/null 2>&1 & done";
     cluster.ok(&["run", "pool/s", "sh", "-c", fork]);
     cluster.ok(&["exec", "pool/s", "--", "sh", "-c", fork]);

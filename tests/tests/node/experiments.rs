@@ -112,7 +112,7 @@ fn an_experiment_that_was_stopped_goes_on() {
 
     // A stack that merely has the same name belongs to a user.
     let own_stack = lab.cluster.spec("name: shop-experiment\nservices: {web: {image: roster-hello, init: true}}\n");
-    lab.cluster.ok(&["apply", &own_stack.to_string_lossy()]);
+    lab.cluster.ok(&["apply", "--settle=1s", &own_stack.to_string_lossy()]);
     fs::remove_dir_all(lab.cluster.path("results")).expect("ours");
     let refused = lab.run(own);
     assert!(refused.code == 1 && refused.stderr.contains("that no experiment created"), "{refused:?}");

@@ -259,7 +259,7 @@ fn rebuilds_do_not_fill_the_disk_and_leave_tagged_images_and_the_rollback_target
         cluster.ok(&["run", "shop/web", "true"]);
     }
     assert!(cluster.ok(&["image", "ls"]).contains("localhost/tagged"));
-    cluster.ok(&["rollback", "shop"]);
+    cluster.ok(&["rollback", "--settle=1s", "shop"]);
     assert_eq!(cluster.ok(&["exec", "web", "--", "cat", "/version"]), "23\n");
     cluster.down();
 }
@@ -361,7 +361,7 @@ fn loads_of_one_tag_do_not_fill_the_disk_and_leave_the_rollback_target() {
              command: [sleep, '1000'], deploy: {update_config: {monitor: 0s}}}\n",
         );
     }
-    cluster.ok(&["rollback", "shop"]);
+    cluster.ok(&["rollback", "--settle=1s", "shop"]);
     assert_eq!(cluster.ok(&["exec", "web", "--", "cat", "/version"]), "9\n");
     builder.down();
     cluster.down();

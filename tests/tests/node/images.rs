@@ -372,13 +372,13 @@ fn services_are_built_and_only_those_that_changed_are_replaced() {
         ids.sort();
         ids
     };
-    let output = cluster.ok(&["apply", &file]);
+    let output = cluster.ok(&["apply", "--settle=1s", &file]);
     assert!(output.contains("2 to start"), "{output}");
     assert_eq!(cluster.ok(&["exec", "web", "cat", "/page"]), "one");
     assert_eq!(cluster.ok(&["exec", "api", "cat", "/a"]), "1\n");
     let before = ids();
 
-    let same = cluster.ok(&["apply", &file]);
+    let same = cluster.ok(&["apply", "--settle=1s", &file]);
     assert!(same.contains("2 to keep") || same.contains("Nothing"), "{same}");
     assert_eq!(ids(), before);
 
@@ -388,13 +388,13 @@ fn services_are_built_and_only_those_that_changed_are_replaced() {
     let plan = cluster.rctl(&["plan", &file]);
     assert!(plan.code == 2 && plan.stdout.contains("shop-web@sha256:"), "{plan:?}");
     assert_eq!(named(), old, "a plan gives no names");
-    cluster.ok(&["apply", &file]);
+    cluster.ok(&["apply", "--settle=1s", &file]);
     assert_eq!(cluster.ok(&["exec", "web", "cat", "/page"]), "two");
     // The earlier revision's image is not pruned, although it has lost its name.
     cluster.ok(&["image", "prune"]);
-    cluster.ok(&["rollback", "shop"]);
+    cluster.ok(&["rollback", "--settle=1s", "shop"]);
     assert_eq!(cluster.ok(&["exec", "web", "cat", "/page"]), "one");
-    cluster.ok(&["rollback", "shop"]);
+    cluster.ok(&["rollback", "--settle=1s", "shop"]);
     assert_eq!(cluster.ok(&["exec", "web", "cat", "/page"]), "two");
     let after = ids();
     assert_eq!(after[0], before[0], "the other service goes on");

@@ -105,7 +105,7 @@ fn services_find_each_other_on_their_networks_alone() {
     let answer = by_name(&cluster);
     assert!(answer.status.success(), "{answer:?}");
     cluster.start_agent();
-    cluster.ok(&["restart", "db"]);
+    cluster.ok(&["restart", "--settle=1s", "db"]);
     reaches(&cluster, "web.2", "db.shop_back", &["db.1"]);
     cluster.ok(&["scale", "web=0"]);
     assert!(cluster.ok(&["network", "why", "db", "web"]).contains("no replica behind it is up"));

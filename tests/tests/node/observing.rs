@@ -65,7 +65,7 @@ services:
         let open_metrics = shell(&cluster, &format!("curl -fs -H 'Accept: application/openmetrics-text' {url}"));
         assert!(open_metrics.stdout.ends_with("\n# EOF\n"), "{open_metrics:?}");
     }
-    cluster.ok(&["scale", "web=1"]);
+    cluster.ok(&["scale", "--settle=1s", "web=1"]);
     assert!(!metrics().contains(r#"replica="2""#));
     cluster.ok(&["rm", "a"]);
     assert!(!metrics().contains(r#"stack="a""#));
@@ -99,7 +99,7 @@ fn log_limits_apply_to_new_containers() {
     assert_eq!(cluster.tasks()[0]["id"], before);
     assert!(cluster.ok(&["inspect", "--compose", "a"]).contains("max-file: 5"));
 
-    cluster.ok(&["restart", "web"]);
+    cluster.ok(&["restart", "--settle=1s", "web"]);
     assert_eq!(files(), 5);
     let Output { stdout: log, stderr, .. } = cluster.rctl(&["logs", cluster.tasks()[0]["id"].as_str().unwrap()]);
     assert!(stderr.contains("were deleted: its log reached the size limit"), "{stderr}");
@@ -123,7 +123,7 @@ fn port_forward_reaches_a_port_that_is_not_published() {
         || wait::until("the echo", || Some(shell(&cluster, &echo)).filter(|it| it.code != 0).map_or(Ok(()), Err));
     until_echoed();
     assert_eq!(shell(&cluster, "busybox nc 127.0.0.1 7008 < /dev/null").stdout, "");
-    cluster.ok(&["restart", "echo"]);
+    cluster.ok(&["restart", "--settle=1s", "echo"]);
     until_echoed();
 
     for (arguments, error) in

@@ -46,7 +46,7 @@ fn logs_outlive_updates_scaling_removal_and_the_agent() {
     cluster.apply(&web(2, 2));
     until_lines(&cluster, &["--previous", "web"], &["web.1 v1", "web.2 v1"]);
     until_lines(&cluster, &["--grep", "V2$", "-i", "a"], &["web.1 v2", "web.2 v2"]);
-    cluster.ok(&["scale", "web=1"]);
+    cluster.ok(&["scale", "--settle=1s", "web=1"]);
     cluster.kill_agent();
     cluster.start_agent();
     until_lines(&cluster, &["web.2"], &["web.2 v1", "web.2 v2"]);

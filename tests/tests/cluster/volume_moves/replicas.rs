@@ -43,15 +43,15 @@ fn each_replica_finds_its_own_data_again() {
     let nodes = assert_each_has_its_data(&cluster);
     assert_eq!(BTreeSet::from_iter(&nodes).len(), 3, "{nodes:?}");
 
-    cluster.ok(&["restart", "db"]);
+    cluster.ok(&["restart", "--settle=1s", "db"]);
     assert_eq!(assert_each_has_its_data(&cluster), nodes);
     cluster.apply(&SPEC.replace("VERSION: one", "VERSION: two"));
     assert_eq!(assert_each_has_its_data(&cluster), nodes);
     cluster.ok(&["rollout", "undo", "db"]);
     assert_eq!(assert_each_has_its_data(&cluster), nodes);
-    cluster.ok(&["scale", "db=1"]);
+    cluster.ok(&["scale", "--settle=1s", "db=1"]);
     assert_eq!(cluster.ok(&["volume", "ls", "-q"]), "db-1\ndb-2\ndb-3\n");
-    cluster.ok(&["scale", "db=3"]);
+    cluster.ok(&["scale", "--settle=1s", "db=3"]);
     assert_eq!(assert_each_has_its_data(&cluster), nodes);
     cluster.ok(&["rm", "shop"]);
     cluster.apply(SPEC);

@@ -70,7 +70,7 @@ fn the_last_lines_are_the_replicas_not_those_of_each_container_it_had() {
     cluster.apply(&shell("talk", "init: true", script));
     until_logged(&cluster, "talk", "two of");
     let first = cluster.ok(&["logs", "talk.1"]);
-    cluster.ok(&["restart", "talk"]);
+    cluster.ok(&["restart", "--settle=1s", "talk"]);
     roster_tests::wait::until("both containers' lines", || {
         let text = cluster.ok(&["logs", "talk"]);
         if text.matches("two of").count() == 2 { Ok(()) } else { Err(text) }

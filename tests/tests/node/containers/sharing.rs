@@ -84,11 +84,11 @@ fn two_services_share_processes_and_queues_and_end_together() {
         let waits = |task: &Value| task["name"] == "app.2" && task.to_string().contains("waits for db.2 to run");
         if tasks.iter().any(waits) { Ok(()) } else { Err(tasks) }
     });
-    cluster.ok(&["scale", "db=2"]);
+    cluster.ok(&["scale", "--settle=1s", "db=2"]);
     cluster.until_running(4);
     let refused = cluster.rctl(&["run", "app", "true"]);
     assert!(refused.code != 0 && refused.stderr.contains("share the namespaces of service db"), "{refused:?}");
-    cluster.ok(&["restart", "db"]);
+    cluster.ok(&["restart", "--settle=1s", "db"]);
     cluster.until_running(4);
     cluster.down();
 }

@@ -88,7 +88,7 @@ fn an_apply_waits_for_a_download_that_exceeds_the_default_timeout() {
     let registry = SlowRegistry { directory: directory.path().into(), bytes_per_second: 50e3, ..Default::default() };
     Arc::new(registry).serve(&cluster.netns).expect("the port is free");
 
-    cluster.ok(&["apply", &cluster.spec(&spec()).to_string_lossy()]);
+    cluster.ok(&["apply", "--settle=1s", &cluster.spec(&spec()).to_string_lossy()]);
     assert_eq!(cluster.ok(&["exec", "web", "stat", "-c%s", "/data"]), "16000000\n");
     cluster.down();
 }
@@ -103,7 +103,7 @@ fn an_image_that_does_not_fit_is_downloaded_again_only_with_more_space() {
     let cluster = Cluster::start_on_a_small_disk("agent", "64m");
     let (registry, ballast) = (serve(&cluster, directory.path()), cluster.path("agent/ballast"));
     std::fs::write(&ballast, vec![1; 32 << 20]).expect("written");
-    cluster.ok(&["apply", "-d", &cluster.spec(&spec()).to_string_lossy()]);
+    cluster.ok(&["apply", "--settle=1s", "-d", &cluster.spec(&spec()).to_string_lossy()]);
     let tasks = wait::until("several attempts", || {
         std::fs::write(cluster.path("agent/other"), vec![1; 1 << 20]).expect("other writes succeed");
         Some(cluster.all_tasks()).filter(|tasks| tasks.len() > 3).ok_or("too few")

@@ -93,7 +93,7 @@ secrets:
         ),
     ]);
     let spec = directory.path().join("compose.yaml").display().to_string();
-    cluster.ok(&["apply", &spec]);
+    cluster.ok(&["apply", "--settle=1s", &spec]);
     let found = "10.0.0.5\tdb\n77\n32\n1\ngeheim\nb\nb\ntool\nbase\n";
     assert_eq!(cluster.ok(&["exec", "app", "sh", "-c", FOUND]), found);
     let planned = cluster.ok(&["plan", &spec]);

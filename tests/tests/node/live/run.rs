@@ -88,8 +88,8 @@ fn a_one_off_task_runs_once_and_its_exit_code_is_returned() {
     let file = cluster.spec_file();
     let plan = cluster.rctl(&["plan", &file.to_string_lossy()]);
     assert!(plan.code == 0 && !plan.stdout.contains("job"), "{plan:?}");
-    cluster.ok(&["apply", "--prune", &file.to_string_lossy()]);
-    cluster.ok(&["restart", "shop"]);
+    cluster.ok(&["apply", "--settle=1s", "--prune", &file.to_string_lossy()]);
+    cluster.ok(&["restart", "--settle=1s", "shop"]);
     assert_eq!(until_one(&cluster, "the same", |_| true)["id"], task["id"]);
     for (arguments, words) in [
         (&["restart", "job"][..], "runs only once"),
@@ -248,7 +248,7 @@ fn the_reason_for_waiting_is_reported_and_the_wait_times_out() {
     let spec = "name: large\nservices:\n  big:\n    image: roster-hello\n    deploy:\n      replicas: 0\n      resources: \
                 {reservations: {memory: 100000G}}\n";
     let file = cluster.spec(spec);
-    cluster.ok(&["apply", &file.to_string_lossy()]);
+    cluster.ok(&["apply", "--settle=1s", &file.to_string_lossy()]);
     let mut command = cluster.rctl_command(&["run", "big", "true"]);
     let mut child = Running::start(command.stdout(Stdio::null()).stderr(Stdio::piped()));
     let (mut words, mut stderr) = (String::new(), BufReader::new(child.0.stderr.take().expect("a pipe")));
