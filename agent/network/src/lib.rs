@@ -93,7 +93,7 @@ pub use self::{
     faults::{DelayError, NetworkFault},
     ifname::{check_table, is_bridge},
     ipv6_addresses::has_ipv6,
-    listening::{HostListeners, listener, reachable_ports, tcp_listeners},
+    listening::{HostListeners, is_loopback_alias, listener, reachable_ports, tcp_listeners},
     nft::NftError,
     refusals::Destinations,
     repair::{FirewallWarning, Warnings},

@@ -35,13 +35,13 @@ impl HostListeners {
         let host_ip = host_ip.filter(|address| !address.is_unspecified());
         self.on_port(port).find(|listener| match host_ip {
             Some(address) => receives(listener.ip(), address),
-            None => loopback_alias(listener.ip()).is_none(),
+            None => !is_loopback_alias(listener.ip()),
         })
     }
 
-    /// The addresses that stay with their listeners when the port is published on all others.
-    pub fn exempt_addresses(&self, port: u16) -> impl Iterator<Item = Ipv4Addr> {
-        self.on_port(port).filter_map(|listener| loopback_alias(listener.ip()))
+    /// The addresses on which the port has a listener. One may be unspecified.
+    pub fn addresses(&self, port: u16) -> impl Iterator<Item = IpAddr> {
+        self.on_port(port).map(|listener| listener.ip().to_canonical())
     }
 
     fn on_port(&self, port: u16) -> impl Iterator<Item = SocketAddr> {
@@ -60,11 +60,8 @@ fn receives(bound: IpAddr, destination: IpAddr) -> bool {
 
 /// A loopback address other than `localhost`, such as systemd-resolved's 127.0.0.53. Its clients mean that program. On any
 /// other address, a client of the service would reach the host's program without noticing.
-fn loopback_alias(address: IpAddr) -> Option<Ipv4Addr> {
-    match address.to_canonical() {
-        IpAddr::V4(address) if address.is_loopback() && address != Ipv4Addr::LOCALHOST => Some(address),
-        _ => None,
-    }
+pub fn is_loopback_alias(address: IpAddr) -> bool {
+    matches!(address.to_canonical(), IpAddr::V4(address) if address.is_loopback() && address != Ipv4Addr::LOCALHOST)
 }
 
 /// The process that listens on the address, such as `nginx (process 812)`. `None`: there is no listener, or it is the

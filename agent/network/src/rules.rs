@@ -37,7 +37,7 @@ mod port;
 mod ruleset;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
@@ -91,17 +91,10 @@ impl Scope {
     pub(super) fn full(&self, ports: &[Publication], hosts: Option<&TunnelPeers>) -> Ruleset {
         let mut rules = self.base();
         rules.fixed.extend(hosts.map(|hosts| self.strangers(hosts)));
-        let ports = canonical(ports);
-        let mut actions = BTreeMap::new();
-        for port in &ports {
-            let is_on_all_addresses = || ports.iter().any(|other| other.key == Port { host_ip: None, ..port.key });
-            if port.is_held || !port.backends.is_empty() {
-                actions.insert(port.key, Action::dnat(&port.backends, port.affinity));
-            } else if port.key.host_ip.is_some() && is_on_all_addresses() {
-                actions.insert(port.key, Action::Exempt);
-            }
-        }
-        rules.ports = Some(actions);
+        let served = canonical(ports).into_iter().filter(|port| port.is_held || !port.backends.is_empty());
+        let served = served.map(|port| (port.key, Action::dnat(&port.backends, port.affinity)));
+        let exempt = exemptions(ports).filter(|port| port.host_ip.is_some_and(|address| address.is_ipv4()));
+        rules.ports = Some(exempt.map(|port| (port, Action::Exempt)).chain(served).collect_map());
         rules
     }
 
@@ -140,6 +133,12 @@ add rule ip6 {table} postrouting oifname != \"{bridge}\" ip6 saddr {uplink} masq
     /// and traffic from the host's loopback, which the kernel does not route elsewhere.
     pub(super) fn v6(&self, ports: &[Publication], relay: Option<u16>) -> Ruleset {
         let mut rules = Vec::new();
+        for port in exemptions(ports) {
+            if let Some(IpAddr::V6(address)) = port.host_ip {
+                let dispatch = if address.is_loopback() { Dispatch::Loopback } else { Dispatch::Published };
+                rules.push((Port { dispatch, ..port }, Action::Exempt));
+            }
+        }
         for publication in ports {
             let (port, Publication { backends6, affinity, .. }) = (publication.key(), publication);
             if port.host_ip.is_some_and(|address| address.is_ipv4()) {
@@ -227,6 +226,13 @@ add rule ip {table} postrouting oifname != \"{bridge}\" ip saddr {subnet} masque
     }
 }
 
+/// The ports without backends that are bound to one address, and also published on all.
+fn exemptions(ports: &[Publication]) -> impl Iterator<Item = Port> {
+    let unserved = ports.iter().filter(|port| !port.is_held && port.backends.is_empty() && port.backends6.is_empty());
+    let bound = unserved.map(Publication::key).filter(|port| port.host_ip.is_some());
+    bound.filter(|port| ports.iter().any(|other| other.key() == Port { host_ip: None, ..*port }))
+}
+
 fn is_relayed(port: &Publication) -> bool {
     !port.backends.is_empty() && !matches!(port.host_ip, Some(IpAddr::V4(_)))
 }
@@ -290,8 +296,8 @@ pub struct Publication {
 
 impl Publication {
     /// Leaves one address of this port to the host.
-    pub fn exemption(&self, address: Ipv4Addr) -> Self {
-        Self { host_ip: Some(address.into()), backends: Vec::new(), backends6: Vec::new(), is_held: false, ..*self }
+    pub fn exemption(&self, address: IpAddr) -> Self {
+        Self { host_ip: Some(address), backends: Vec::new(), backends6: Vec::new(), is_held: false, ..*self }
     }
 
     fn key(&self) -> Port {

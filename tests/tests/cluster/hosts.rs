@@ -1,6 +1,10 @@
 //! Services over several hosts: names, addresses and published ports work from everywhere.
 
-use std::{collections::BTreeSet, fs::File};
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    net::{TcpListener, TcpStream},
+};
 
 use nix::sys::signal::Signal;
 use roster_tests::{
@@ -412,5 +416,28 @@ services:
     cluster.apply(&spec);
     let tasks = cluster.all_tasks();
     assert_eq!(tasks.iter().filter(|task| task["state"] == "Complete").count(), 10, "{tasks:#?}");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_host_forwards_a_port_on_the_addresses_that_its_own_programs_leave() {
+    let cluster = TestCluster::up(2, 1);
+    let h1 = cluster.done(cluster.host("h1").netns()).expect("it is on");
+    let addresses = ["127.0.0.1:8080", "[::1]:8080"];
+    let listeners = h1.within(|| addresses.map(|address| TcpListener::bind(address).unwrap()));
+    cluster.apply(
+        "name: p\nservices:\n  web: {image: roster-hello, init: true, ports: ['8080:8080'], \
+         deploy: {placement: {constraints: [node.hostname == h2]}}}",
+    );
+    let url = format!("http://{}:8080/", cluster.host("h1").address());
+    let client = cluster.done(cluster.lab.operator());
+    assert_eq!(wait::until("h1 to forward the port", || client.get(&url)), "web.1");
+    for listener in listeners {
+        let client = h1.within(|| TcpStream::connect(listener.local_addr().unwrap()).unwrap());
+        listener.set_nonblocking(true).unwrap();
+        let (_, peer) = wait::until("the host's program to get the connection", || listener.accept());
+        assert_eq!(peer, client.local_addr().unwrap());
+    }
     cluster.down();
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::LazyLock};
 
-use roster_agent_network::{HostListeners, Publication};
+use roster_agent_network::{HostListeners, Publication, is_loopback_alias};
 use roster_model::{assignment::Assignment, cause::Cause, spec::Protocol};
 use tracing::warn;
 
@@ -42,8 +42,9 @@ impl LinuxRuntime {
         Ok(())
     }
 
-    /// Returns the ports to forward. A port whose backends are all on other hosts is left out if something on this host
-    /// uses it, so that, for example, port 22 still reaches this host's own server whatever the cluster publishes.
+    /// Returns the ports to forward. A port whose backends are all on other hosts is left out on the addresses where
+    /// something on this host uses it, so that, for example, port 22 still reaches this host's own server whatever the
+    /// cluster publishes.
     pub(super) async fn forwardable_ports(&self, exposure: &Exposure) -> Vec<Publication> {
         let ways = &exposure.directory.remote_hosts.ways;
         let is_beyond = |port: &Publication| port.backends.iter().all(|(address, _)| ways.contains_key(address));
@@ -57,13 +58,21 @@ impl LinuxRuntime {
         let mut ports = Vec::with_capacity(exposure.ports.len());
         for port in &exposure.ports {
             let listeners = if port.protocol == Protocol::Tcp { &*tcp } else { &*udp };
-            if is_beyond(port) && (listeners.conflict(port.host_ip, port.port).is_some() || publisher(port).is_some()) {
+            let is_on_all_addresses = port.host_ip.is_none_or(|address| address.is_unspecified());
+            let is_in_use = if is_on_all_addresses {
+                listeners.addresses(port.port).any(|address| address.is_unspecified())
+            } else {
+                listeners.conflict(port.host_ip, port.port).is_some()
+            };
+            if is_beyond(port) && (is_in_use || publisher(port).is_some()) {
                 withheld.insert((port.port, port.protocol));
                 continue;
             }
             ports.push(port.clone());
-            if port.host_ip.is_none_or(|address| address.is_unspecified()) {
-                ports.extend(listeners.exempt_addresses(port.port).map(|address| port.exemption(address)));
+            for address in listeners.addresses(port.port) {
+                if is_on_all_addresses && (is_beyond(port) || is_loopback_alias(address)) {
+                    ports.push(port.exemption(address));
+                }
             }
         }
         let mut known = self.withheld.lock().await;
@@ -81,8 +90,5 @@ fn describe_listener(address: SocketAddr, protocol: Protocol) -> String {
     if address.ip().is_unspecified() {
         return format!("{process} of this host listens on it: stop that one");
     }
-    format!(
-        "{process} of this host listens on {address}: stop that one, publish on another address as in `ADDRESS:{}:PORT`",
-        address.port()
-    )
+    format!("{process} of this host listens on {address}: stop that one, publish on another address")
 }
