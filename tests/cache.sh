@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Keeps builds that are the same in every clone outside the checkout. Sourced after deploy/common.sh. The cache may be
-# deleted between runs. An entry appears only when it is complete, and a run that cannot use the cache only takes longer.
+# deleted between runs. An entry appears only when it is complete, and a run without the cache only takes longer.
 
 TEST_CACHE=${ROSTER_TEST_CACHE:-/var/cache/roster-tests}
 

@@ -58,8 +58,8 @@ fn receives(bound: IpAddr, destination: IpAddr) -> bool {
     }
 }
 
-/// A loopback address other than `localhost`, such as systemd-resolved's 127.0.0.53. Its clients mean that program. On any
-/// other address, a client of the service would reach the host's program without noticing.
+/// A loopback address other than `localhost`, such as systemd-resolved's 127.0.0.53. Its clients mean that program. On
+/// any other address, a client of the service would reach the host's program without noticing.
 pub fn is_loopback_alias(address: IpAddr) -> bool {
     matches!(address.to_canonical(), IpAddr::V4(address) if address.is_loopback() && address != Ipv4Addr::LOCALHOST)
 }

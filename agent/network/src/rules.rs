@@ -4,8 +4,8 @@
 //!
 //! - `published`: looks up a new connection's port in two verdict maps, first among the ports that are bound to one
 //!   address. Reached from the network (`prerouting`) and from the host itself (`output`), for all local addresses. A
-//!   port without backends is in neither map, so connections are refused as on any closed port, unless it is held. One
-//!   that is bound to an address has an empty chain instead, which exempts that address from the same port on all others.
+//!   port without backends is in neither map, so connections are refused as on any closed port, unless it is held. If
+//!   it is bound to one address and also published on all, it has an empty chain, which leaves that address to the host.
 //! - `published_tcp_80` and so on: DNATs to one of that port's backends. A change rewrites only this chain, so other
 //!   ports keep their round robin. Its rules match the port again, because other agents on the host find published
 //!   ports by reading rules ([`super::host_firewall`]).

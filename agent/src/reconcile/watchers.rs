@@ -119,8 +119,8 @@ impl<R: Runtime> Reconciler<R> {
         }
     }
 
-    /// Times an update's first readiness, from when its healthcheck has passed and `post_start` has ended. A hook has no
-    /// limit, because the file cannot state how long it takes.
+    /// Times an update's first readiness, from when its healthcheck has passed and `post_start` has ended. A hook has
+    /// no limit, because the file cannot state how long it takes.
     fn limit_readiness(&mut self, assignment: &Assignment) {
         let task = &assignment.task;
         let (Some(local), Some(work)) = (self.tasks.get_mut(task), self.task_work.get_mut(task)) else { return };

@@ -21,8 +21,8 @@ use crate::leader::{
 };
 
 impl Snapshots {
-    /// Relocates the snapshot that has this copy, and returns the new copies. The list is empty if no other node is Ready.
-    /// Dropping the future cancels the relocation.
+    /// Relocates the snapshot that has this copy, and returns the new copies. The list is empty if no other node is
+    /// Ready. Dropping the future cancels the relocation.
     pub(crate) async fn relocate(&self, copy: &VolumeCopy) -> Result<Vec<Arc<VolumeCopy>>, Failure> {
         let volumes = copy.group.iter().chain([&copy.of]).cloned().collect_set();
         let lock = self.await_lock(volumes).await;
