@@ -37,6 +37,7 @@ use std::{
 };
 
 use roster_agent_containers::{Ended, Observed, Phase, Runtime, RuntimeError};
+use roster_agent_health::listener::{Observation, Wait};
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
     cause::Cause,
@@ -68,11 +69,7 @@ use self::{
 };
 use crate::{
     clock::{self, Moment},
-    health::{
-        Change,
-        listener::{Observation, Wait},
-        readiness::ReadinessChange,
-    },
+    health::{HealthChange, readiness::ReadinessChange},
     ledger::{Journal, LedgerError, SetFile},
     metrics::Metrics,
     notice_file::NoticeFile,
@@ -143,7 +140,7 @@ pub struct Reconciler<R> {
     writing: bool,
     written: Option<Arc<AssignmentSet>>,
     work: JoinSet<Event>,
-    changes: (mpsc::Sender<Change>, mpsc::Receiver<Change>),
+    changes: (mpsc::Sender<HealthChange>, mpsc::Receiver<HealthChange>),
     readiness_changes: (mpsc::Sender<ReadinessChange>, mpsc::Receiver<ReadinessChange>),
     permits: Permits,
 }
@@ -303,8 +300,8 @@ impl<R: Runtime> Reconciler<R> {
             local.facts.outcome = record.outcome.clone();
             local.facts.restarts = record.restarts.clone();
             local.facts.is_restarting = record.restarts.is_some() && self.pending_restarts.tasks.contains(task);
-            local.facts.post_started = record.post_started;
-            local.facts.ready.ready = record.ready == Some(true);
+            local.facts.checks.post_started = record.post_started;
+            local.facts.checks.ready.ready = record.ready == Some(true);
         }
         self.tasks.insert(task.clone(), local);
         self.task_work.insert(task.clone(), TaskWork::default());

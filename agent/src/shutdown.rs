@@ -67,7 +67,7 @@ async fn leave_load_balancing<R: Runtime>(
         if let Phase::Running(started) = observed.phase {
             let local = tasks.entry(observed.task).or_default();
             local.adopt(started);
-            (local.facts.ready.ready, local.facts.post_started) = (true, true);
+            (local.facts.checks.ready.ready, local.facts.checks.post_started) = (true, true);
         }
     }
     if !tasks.is_empty()

@@ -503,7 +503,7 @@ pub struct Waiting {
 
 impl Waiting {
     pub fn timeout(&self) -> Duration {
-        self.timeout.unwrap_or(Duration::from_secs(300))
+        self.timeout.unwrap_or(roster_client::converge::DEFAULT_TIMEOUT)
     }
 }
 

@@ -3,11 +3,16 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use roster_agent_containers::Runtime;
-use roster_model::{assignment::Assignment, id::TaskId, listeners::LISTEN_TIMEOUT, task::Health};
+use roster_agent_health::{
+    StartAllowance,
+    readiness::{ReadinessWait, ReadyState},
+    verdict::{Check, Verdict},
+};
+use roster_model::{assignment::Assignment, id::TaskId, task::Health};
 use roster_shim::clock::BootTime;
 use tokio::sync::mpsc;
 
-use super::{StartAllowance, Subject, listener, probe, verdict::Verdict};
+use super::{Subject, probe, sockets::bound_ports};
 use crate::metrics::Metrics;
 
 /// A replica is flapping once its readiness has changed this often within [`FLAP_WINDOW`].
@@ -21,34 +26,23 @@ const FLAPPING_PAUSE: Duration = Duration::from_secs(1);
 /// written to the Raft log.
 const OUTPUT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The least time that an update gets to be ready, unless its probe has a `start_period`.
-const READINESS_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// What a container's readiness probes have found.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReadyState {
-    pub ready: bool,
-    pub flapping: bool,
-    /// While it is not ready, the output of the last failed probe.
-    pub output: Option<String>,
-}
-
 pub type ReadinessChange = (TaskId, ReadyState);
 
 /// Probes until the receiver is dropped, and sends each new state.
 pub async fn watch<R: Runtime>(
     runtime: Arc<R>,
-    Subject { task, check, started, .. }: Subject,
+    Subject { task, started, .. }: Subject,
+    check: Check,
     mut sent: ReadyState,
     changes: mpsc::Sender<ReadinessChange>,
     metrics: Arc<Metrics>,
 ) {
-    let mut verdict = if sent.ready { Verdict::with_health(started, Health::Healthy) } else { Verdict::new(started) };
+    let mut verdict = Verdict::new(if sent.ready { Health::Healthy } else { Health::Starting });
     let (mut flaps, mut sent_at) = (Flaps::default(), BootTime::now());
     loop {
         let result = probe(&*runtime, &task, &check, &metrics).await;
         let now = BootTime::now();
-        verdict.observe(&check, result, now);
+        verdict.observe(&check, result, now.since(started));
         let ready = verdict.health() == Health::Healthy;
         let flapping = flaps.observe(ready != sent.ready, now);
         let state = ReadyState { ready, flapping, output: (!ready).then(|| verdict.output().to_owned()) };
@@ -60,25 +54,20 @@ pub async fn watch<R: Runtime>(
             }
         }
         let min_pause = if flapping && !ready { FLAPPING_PAUSE } else { Duration::ZERO };
-        tokio::time::sleep(verdict.pause(&check, now).max(min_pause)).await;
+        tokio::time::sleep(verdict.pause(&check, now.since(started)).max(min_pause)).await;
     }
 }
 
 /// Returns the time waited, once an update's container has used up its allowance to become ready.
 pub async fn await_timeout<R: Runtime>(runtime: &R, assignment: &Assignment, allowance: StartAllowance) -> Duration {
-    let start_period = assignment.spec.readiness.as_ref().and_then(|probe| probe.start_period);
-    let for_listeners = assignment.awaited_listeners.as_ref().map_or(LISTEN_TIMEOUT, |awaited| awaited.timeout);
-    let limit = start_period.unwrap_or(READINESS_TIMEOUT).max(for_listeners);
-    // A hook may have begun a migration that continues although the program listens.
-    let port_ends_start = assignment.listen_ports.is_some() && assignment.spec.post_start.is_empty();
-    let (began, mut without_port) = (tokio::time::Instant::now(), Duration::ZERO);
-    while began.elapsed() < allowance.duration(limit, without_port) {
+    let mut wait = ReadinessWait::new(assignment, allowance);
+    let began = tokio::time::Instant::now();
+    loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        if !port_ends_start || !listener::has_port(runtime, &assignment.task).await {
-            without_port = began.elapsed();
+        if wait.has_expired(began.elapsed(), &bound_ports(runtime, &assignment.task).await) {
+            return began.elapsed();
         }
     }
-    began.elapsed()
 }
 
 /// Detects flapping. Pure.

@@ -1,4 +1,5 @@
-use roster_model::{assignment::Assignment, id::Slot, spec::TaskSpec};
+use roster_agent_health::{Expectations, StartAllowance};
+use roster_model::{assignment::Assignment, id::Slot, spec::TaskSpec, task::Health};
 use tokio::time::Instant;
 
 use super::*;
@@ -7,7 +8,7 @@ use crate::tests::memory::MemoryRuntime;
 const INTERVAL: Duration = Duration::from_millis(50);
 const DEADLINE: Duration = Duration::from_secs(10);
 
-async fn probed(taken_back: bool) -> (Arc<MemoryRuntime>, TaskId, mpsc::Receiver<Change>) {
+async fn probed(taken_back: bool) -> (Arc<MemoryRuntime>, TaskId, mpsc::Receiver<HealthChange>) {
     probed_every(if taken_back { DEADLINE * 10 } else { INTERVAL }, taken_back, BTreeSet::new()).await
 }
 
@@ -15,7 +16,7 @@ async fn probed_every(
     interval: Duration,
     taken_back: bool,
     ports: BTreeSet<u16>,
-) -> (Arc<MemoryRuntime>, TaskId, mpsc::Receiver<Change>) {
+) -> (Arc<MemoryRuntime>, TaskId, mpsc::Receiver<HealthChange>) {
     let runtime = Arc::new(MemoryRuntime::default());
     let task = TaskId::new("a").unwrap();
     let assignment =
@@ -30,22 +31,15 @@ async fn probed_every(
         start_interval: INTERVAL,
     };
     let (changes, received) = mpsc::channel(4);
-    let subject = Subject {
-        task: task.clone(),
-        check,
-        started,
-        taken_back,
-        ports,
-        has_own_sockets: true,
-        expects_port: false,
-        can_wait_for_leader: true,
-    };
-    tokio::spawn(watch(runtime.clone(), subject, Health::Starting, StartAllowance::default(), changes, Arc::default()));
+    let subject = Subject { task: task.clone(), started, taken_back };
+    let expectations = Expectations { ports, has_own_sockets: true, expects_port: false, can_wait_for_leader: true };
+    let monitor = Monitor::new(check, expectations, StartAllowance::default(), Health::Starting);
+    tokio::spawn(watch(runtime.clone(), subject, monitor, changes, Arc::default()));
     (runtime, task, received)
 }
 
-async fn next(changes: &mut mpsc::Receiver<Change>) -> Option<Change> {
-    tokio::time::timeout(DEADLINE, changes.recv()).await.expect("a change of health in time")
+async fn next(changes: &mut mpsc::Receiver<HealthChange>) -> Option<Change> {
+    tokio::time::timeout(DEADLINE, changes.recv()).await.expect("a change of health in time").map(|(_, change)| change)
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,11 +6,15 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use roster_agent_containers::{ATTACH_TIMEOUT, Ended, Exit, Phase, Prepared, RuntimeError, Started};
+use roster_agent_health::{
+    Checks, Unhealthy,
+    listener::{self, Listener},
+};
 use roster_model::{
     assignment::Assignment,
     cause::{Cause, StopReason},
     spec::{Hook, STOP_GRACE_PERIOD, TaskSpec},
-    task::{Handling, Health, Impairment, LocalRestarts, Readiness, TaskState, TaskStatus},
+    task::{Handling, LocalRestarts, TaskState, TaskStatus},
     time::Timestamp,
 };
 use roster_shim::clock::BootTime;
@@ -19,13 +23,7 @@ use super::{
     backoff::Backoff,
     step::{Step, Verb, Why},
 };
-use crate::{
-    clock::Moment,
-    health::{
-        listener::{self, Listener, Observation},
-        readiness::ReadyState,
-    },
-};
+use crate::clock::Moment;
 
 /// Backoff between attempts of a failed step.
 pub const RETRY: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_secs(10) };
@@ -74,27 +72,10 @@ pub struct Facts {
     pub hidden: Option<BootTime>,
     /// The controller has confirmed that no other host routes to the container.
     pub forgotten: bool,
-    pub health: Health,
-    /// Set once the container is to be stopped as unhealthy.
-    pub unhealthy: Option<Unhealthy>,
-    /// Set while a container that has been healthy is unhealthy.
-    pub impaired: Option<(Impairment, Unhealthy)>,
-    /// See [`Assignment::handling`].
-    pub handling: Option<Handling>,
-    /// The time after which it has failed its update by not becoming ready.
-    pub readiness_timeout: Option<Duration>,
-    /// The output of a probe that failed, until one passes.
-    pub failed_probe: Option<String>,
-    /// Its `post_start` hooks have succeeded.
-    pub post_started: bool,
-    pub ready: ReadyState,
-    /// `None` until the container's probes have passed or, for an adopted one, its sockets were read.
-    pub listener: Option<Observation>,
+    pub checks: Checks,
     pub stopping: Option<Stopping>,
     /// When the container started or, with a healthcheck, became healthy.
     pub up_since: Option<BootTime>,
-    /// How long the container was healthy before its probes began to fail.
-    pub healthy_for: Option<Duration>,
     /// The task's final status, unless the agent restarts its container for lack of a leader.
     pub outcome: Option<TaskStatus>,
     /// When the outcome was recorded, if by this agent process.
@@ -123,12 +104,6 @@ pub struct Trouble {
     pub transient: bool,
     pub failures: u32,
     pub retry_at: BootTime,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub struct Unhealthy {
-    pub failures: u32,
-    pub output: String,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -170,18 +145,9 @@ impl Default for Facts {
             exposed: false,
             hidden: None,
             forgotten: false,
-            health: Health::None,
-            unhealthy: None,
-            impaired: None,
-            handling: None,
-            readiness_timeout: None,
-            failed_probe: None,
-            post_started: false,
-            ready: ReadyState::default(),
-            listener: None,
+            checks: Checks::default(),
             stopping: None,
             up_since: None,
-            healthy_for: None,
             outcome: None,
             settled: None,
             restarts: None,
@@ -247,7 +213,7 @@ impl Local {
                 facts.is_restarting = false;
                 self.observe(Some(Phase::Running(started)));
             }
-            (Verb::PostStart, Done::Nothing) => facts.post_started = true,
+            (Verb::PostStart, Done::Nothing) => facts.checks.post_started = true,
             (Verb::Freeze, Done::Nothing) => facts.frozen = true,
             (Verb::Thaw, Done::Nothing) => facts.frozen = false,
             (_, Done::Drained(unfinished)) => facts.unfinished_requests = Some(unfinished),
@@ -356,31 +322,9 @@ impl Facts {
         leader_lost: Option<BootTime>,
         now: BootTime,
     ) -> Option<BootTime> {
-        self.handling = handling;
-        let (_, unhealthy) = self.impaired.as_ref().filter(|_| self.unhealthy.is_none())?;
         let deadline = leader_lost.map(|since| since.plus(LEADER_TIMEOUT));
-        if matches!(handling, None | Some(Handling::Replace)) || deadline.is_some_and(|deadline| deadline <= now) {
-            self.unhealthy = Some(unhealthy.clone());
-            return None;
-        }
-        deadline
-    }
-
-    fn impairment(&self, spec: &TaskSpec) -> Option<Impairment> {
-        // A stop that the agent has decided on leaves the leader nothing to decide.
-        if self.handling? != Handling::Replace && self.unhealthy.is_some() {
-            return None;
-        }
-        let has_some_ports = self.listener.as_ref().is_some_and(|observation| observation.has_some_ports);
-        match self.impaired {
-            Some(_) if self.awaits_listener() => Some(Impairment::Unresponsive),
-            Some((impairment, _)) => Some(impairment),
-            None => (has_some_ports && self.have_probes_passed(spec)).then_some(Impairment::MissingPorts),
-        }
-    }
-
-    pub fn awaits_post_start(&self, spec: &TaskSpec) -> bool {
-        !spec.post_start.is_empty() && !self.post_started
+        let waits_for_leader = self.checks.apply_handling(handling, deadline.is_some_and(|deadline| deadline <= now));
+        deadline.filter(|_| waits_for_leader)
     }
 
     /// The error of `post_start`, if retrying is pointless.
@@ -388,55 +332,8 @@ impl Facts {
         self.troubles.get(&Verb::PostStart).filter(|problem| !problem.transient || problem.failures >= PREPARE_TRIES)
     }
 
-    pub fn readiness(&self, spec: &TaskSpec) -> Readiness {
-        match spec.readiness {
-            _ if self.awaits_post_start(spec) => Readiness::NotReady,
-            Some(_) if self.ready.ready => Readiness::Ready,
-            Some(_) => Readiness::NotReady,
-            None => Readiness::None,
-        }
-    }
-
-    /// Why the container is not ready, if known.
-    fn not_ready_cause(&self, spec: &TaskSpec) -> Option<Cause> {
-        if let Some(failed) = self.troubles.get(&Verb::PostStart) {
-            return Some(failed.cause.clone());
-        }
-        let reason = match self.awaits_post_start(spec) {
-            true => "its post_start has not finished".to_owned(),
-            false => format!("its readiness probe failed: {}", self.ready.output.as_ref()?.trim()),
-        };
-        let reason = match self.readiness_timeout {
-            Some(timeout) => format!("it is not ready after {}s: {reason}", timeout.as_secs()),
-            None => reason,
-        };
-        Some(Cause::NotReady { reason })
-    }
-
-    fn listener_state(&self) -> Option<Listener> {
-        self.listener.as_ref().map(|observation| observation.state)
-    }
-
-    fn awaits_listener(&self) -> bool {
-        self.listener_state().is_some_and(|state| !state.is_up())
-    }
-
-    pub fn have_probes_passed(&self, spec: &TaskSpec) -> bool {
-        matches!(self.health, Health::None | Health::Healthy) && self.readiness(spec) != Readiness::NotReady
-    }
-
     pub fn is_serving(&self, spec: &TaskSpec) -> bool {
-        match self.health {
-            _ if spec.plain.is_some() => true,
-            _ if self.readiness(spec) == Readiness::NotReady => false,
-            _ if self.handling == Some(Handling::KeepTraffic) && self.impairment(spec).is_some() => true,
-            _ if self.awaits_listener() => false,
-            Health::None | Health::Healthy => true,
-            // An adopted container was serving before the agent restarted; only a failed check takes it out of
-            // rotation.
-            Health::Starting => self.taken_back,
-            Health::Unhealthy => false,
-        }
+        self.checks.is_serving(spec, self.taken_back)
     }
 
     /// Whether the task ran and then failed, and has files that would otherwise be lost.
@@ -466,11 +363,12 @@ pub fn status(assignment: &Assignment, local: &Local, now: BootTime) -> Option<T
     if let Some(outcome) = &facts.outcome {
         return Some(outcome.clone());
     }
-    let is_undecided = match facts.listener_state() {
+    let is_undecided = match facts.checks.listener_state() {
         Some(state) => state == Listener::Expected,
         None => facts.taken_back && listener::is_required(assignment),
     };
-    let is_about_to_listen = is_undecided && facts.stopping.is_none() && facts.unhealthy.is_none() && !facts.frozen;
+    let is_about_to_listen =
+        is_undecided && facts.stopping.is_none() && facts.checks.unhealthy.is_none() && !facts.frozen;
     match &local.phase {
         Some(Phase::Running(_)) if is_about_to_listen => None,
         Some(Phase::Running(started)) => Some(running(assignment, facts, started)),
@@ -486,41 +384,16 @@ fn running(assignment: &Assignment, facts: &Facts, started: &Started) -> TaskSta
         Why::Told(reason) => Some(Cause::Stopping { reason: reason.clone(), kill_at: stopping.kill_at.wall }),
         Why::Unhealthy | Why::PostStartFailed | Why::Unwanted => None,
     });
-    let failed_probe = || facts.failed_probe.clone().map(|output| Cause::Unhealthy { failures: 0, output });
-    let no_listener = || facts.listener.as_ref()?.cause.clone();
-    let listeners = facts.listener.as_ref().and_then(|observation| observation.listeners.clone());
-    let health = match facts.listener_state() {
-        _ if facts.readiness_timeout.is_some() => Health::Unhealthy,
-        _ if !facts.awaits_listener() || facts.health == Health::Unhealthy => facts.health,
-        Some(Listener::Failed) if facts.have_probes_passed(&assignment.spec) => Health::Unhealthy,
-        _ => Health::Starting,
-    };
-    let impairment = facts.impairment(&assignment.spec);
-    let unhealthy = match (&facts.unhealthy, &facts.impaired) {
-        (Some(unhealthy), _) | (None, Some((_, unhealthy))) => Some(unhealthy.cause()),
-        // This cause tells the leader that the container is within its start allowance.
-        (None, None) if facts.health == Health::Unhealthy => {
-            Some(Cause::Unhealthy { failures: 0, output: facts.failed_probe.clone().unwrap_or_default() })
-        }
-        (None, None) => None,
-    };
-    let cause = cause.or(unhealthy).or(waits);
+    let checked = facts.checks.status(assignment, started.at);
+    let failed_hook = || facts.troubles.get(&Verb::PostStart).map(|failed| failed.cause.clone());
     TaskStatus {
-        impairment,
-        healthy_for: impairment.and(facts.healthy_for),
-        cause: cause.or_else(|| facts.not_ready_cause(&assignment.spec)).or_else(failed_probe).or_else(no_listener),
-        readiness: facts.readiness(&assignment.spec),
-        flapping: facts.ready.flapping,
-        is_listening: listener::may_be_job(assignment) && listeners.as_ref().is_some_and(|listeners| listeners.any),
-        listeners: listeners.map(Box::new),
-        health,
+        cause: cause.or_else(|| facts.checks.unhealthy_cause()).or(waits).or_else(failed_hook).or(checked.cause),
         pid: Some(started.pid),
         address: started.address,
-        started: Some(started.at),
         paused: facts.frozen,
         oom_kills: facts.oom_kills,
         local_restarts: facts.restarts.clone(),
-        ..TaskStatus::new(TaskState::Running, started.at)
+        ..checked
     }
 }
 
@@ -549,7 +422,7 @@ pub fn ended_status(desired_stop: Option<&StopReason>, facts: &Facts, ended: &En
         Some(Stopping { why: Why::Unwanted, .. }) | None => desired_stop,
     };
     let failure = match facts.stopping.as_ref().map(|stopping| &stopping.why) {
-        Some(Why::Unhealthy) => facts.unhealthy.as_ref().map(Unhealthy::cause),
+        Some(Why::Unhealthy) => facts.checks.unhealthy.as_ref().map(Unhealthy::cause),
         Some(Why::PostStartFailed) => facts.troubles.get(&Verb::PostStart).map(|failed| failed.cause.clone()),
         _ => None,
     };
@@ -606,17 +479,11 @@ pub fn failed_status(problem: &Trouble, facts: &Facts, now: Timestamp) -> TaskSt
 pub fn last_status(state: TaskState, cause: Cause, at: Timestamp, facts: &Facts) -> TaskStatus {
     TaskStatus {
         cause: Some(cause),
-        health: facts.health,
+        health: facts.checks.health,
         started: facts.started,
         finished: Some(at),
-        healthy_for: facts.unhealthy.as_ref().and(facts.healthy_for),
+        healthy_for: facts.checks.unhealthy.as_ref().and(facts.checks.healthy_for),
         local_restarts: facts.restarts.clone(),
         ..TaskStatus::new(state, at)
-    }
-}
-
-impl Unhealthy {
-    fn cause(&self) -> Cause {
-        Cause::Unhealthy { failures: self.failures, output: self.output.clone() }
     }
 }

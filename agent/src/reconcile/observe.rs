@@ -22,11 +22,11 @@ use tracing::{debug, error, info, warn};
 
 use super::{
     Event, Reconciler,
-    local::{Done, RETRY, Unhealthy},
+    local::{Done, RETRY},
     step::{Step, Verb},
 };
 use crate::{
-    health::{Change, readiness::ReadinessChange},
+    health::{HealthChange, readiness::ReadinessChange},
     ledger::LedgerError,
 };
 
@@ -54,7 +54,7 @@ impl<R: Runtime> Reconciler<R> {
                 if let (Some(local), Some(work)) = (self.tasks.get_mut(&task), self.task_work.get_mut(&task))
                     && work.listener_watch.take().is_some()
                 {
-                    local.facts.listener = Some(observation);
+                    local.facts.checks.listener = Some(observation);
                     self.dirty.insert(task);
                 }
             }
@@ -62,7 +62,7 @@ impl<R: Runtime> Reconciler<R> {
                 if let (Some(local), Some(work)) = (self.tasks.get_mut(&task), self.task_work.get_mut(&task))
                     && work.readiness_timer.take().is_some()
                 {
-                    local.facts.readiness_timeout = Some(waited);
+                    local.facts.checks.readiness_timeout = Some(waited);
                     self.dirty.insert(task);
                 }
             }
@@ -142,8 +142,9 @@ impl<R: Runtime> Reconciler<R> {
         let is_known = |task| set.tasks.get(task).is_some_and(|assignment| !assignment.addresses.is_empty());
         for (task, local) in &mut self.tasks {
             let reported = self.task_work.get(task).and_then(|work| work.reported.as_ref());
-            let is_held_back =
-                |status: &TaskStatus| status.health != local.facts.health || status.readiness == Readiness::NotReady;
+            let is_held_back = |status: &TaskStatus| {
+                status.health != local.facts.checks.health || status.readiness == Readiness::NotReady
+            };
             if reported.is_some_and(is_held_back) {
                 self.dirty.insert(task.clone());
             }
@@ -215,45 +216,36 @@ impl<R: Runtime> Reconciler<R> {
         }
     }
 
-    pub(super) fn handle_health(&mut self, change: Change) {
-        let Some(local) = self.tasks.get_mut(&change.task) else { return };
-        let paused = |set: &Arc<AssignmentSet>| set.tasks.get(&change.task).is_some_and(|assignment| assignment.paused);
+    pub(super) fn handle_health(&mut self, (task, change): HealthChange) {
+        let Some(local) = self.tasks.get_mut(&task) else { return };
+        let Some(Phase::Running(started)) = &local.phase else { return };
+        let paused = |set: &Arc<AssignmentSet>| set.tasks.get(&task).is_some_and(|assignment| assignment.paused);
         // Ignore a probe that was in flight when its container was paused or found unhealthy.
-        let is_final = local.facts.unhealthy.is_some();
-        if is_final || !matches!(local.phase, Some(Phase::Running(_))) || self.current.set.as_ref().is_some_and(paused)
-        {
+        if local.facts.checks.unhealthy.is_some() || self.current.set.as_ref().is_some_and(paused) {
             return;
         }
-        if local.facts.health != change.health {
+        if local.facts.checks.health != change.health {
             if change.health == Health::Healthy {
                 local.facts.up_since = Some(BootTime::now());
-            } else if local.facts.health == Health::Healthy {
-                local.facts.healthy_for = local.facts.up_since.map(|from| change.since.since(from));
             }
-            info!(task = %change.task, health = %change.health, "health changed");
-            if let Err(error) = self.parts.journal.health(&change.task, change.health) {
-                error!("{}; the health of {} may be wrong if the agent restarts", Chain(&error), change.task);
+            info!(%task, health = %change.health, "health changed");
+            if let Err(error) = self.parts.journal.health(&task, change.health) {
+                error!("{}; the health of {task} may be wrong if the agent restarts", Chain(&error));
             }
         }
-        local.facts.health = change.health;
-        local.facts.failed_probe = (!change.passed).then(|| change.output.clone());
-        local.facts.impaired = None;
-        if change.is_final && !local.facts.is_plain {
-            if let Some(work) = self.task_work.get_mut(&change.task) {
-                work.timings.unwell = Some(change.since);
-            }
-            let unhealthy = Unhealthy { failures: change.failures, output: change.output };
-            match change.impairment {
-                Some(impairment) => local.facts.impaired = Some((impairment, unhealthy)),
-                None => local.facts.unhealthy = Some(unhealthy),
-            }
+        if change.is_final
+            && !local.facts.is_plain
+            && let Some(work) = self.task_work.get_mut(&task)
+        {
+            work.timings.unwell = Some(started.since_boot.plus(change.since));
         }
-        self.dirty.insert(change.task);
+        local.facts.checks.record(change, local.facts.is_plain);
+        self.dirty.insert(task);
     }
 
     pub(super) fn handle_readiness(&mut self, (task, state): ReadinessChange) {
         let Some(local) = self.tasks.get_mut(&task) else { return };
-        if local.facts.ready.ready != state.ready {
+        if local.facts.checks.ready.ready != state.ready {
             if !state.flapping {
                 info!(%task, ready = state.ready, "readiness changed");
             }
@@ -261,7 +253,7 @@ impl<R: Runtime> Reconciler<R> {
                 error!("{}; the readiness of {task} may be wrong for a moment if the agent restarts", Chain(&error));
             }
         }
-        local.facts.ready = state;
+        local.facts.checks.ready = state;
         self.dirty.insert(task);
     }
 

@@ -123,7 +123,7 @@ pub fn next(task: &TaskId, desired: DesiredTask<'_>, context: PlanContext, local
         };
         let over = over || matches!(local.phase, Some(Phase::Ended(_) | Phase::Broken)) && !facts.is_restarting;
         let is_hook_over =
-            facts.unhealthy.is_some() || context.partner == Partner::Gone || wanted.is_some_and(|it| it.paused);
+            facts.checks.unhealthy.is_some() || context.partner == Partner::Gone || wanted.is_some_and(|it| it.paused);
         let over = over || verb == Verb::PostStart && is_hook_over;
         return while_busy(task, over, verb, since, now);
     }
@@ -215,7 +215,9 @@ fn toward(assignment: &Assignment, networks: &Networks, context: PlanContext, lo
         },
         (Some(Phase::Ended(ended)), reported) => settle(task, local::ended_status(reported, facts, ended)),
         (Some(Phase::Running(_)), Some(reason)) => stop(task, Why::Told(reason.clone()), grace, facts, now),
-        (Some(Phase::Running(_)), None) if facts.unhealthy.is_some() => stop(task, Why::Unhealthy, grace, facts, now),
+        (Some(Phase::Running(_)), None) if facts.checks.unhealthy.is_some() => {
+            stop(task, Why::Unhealthy, grace, facts, now)
+        }
         (Some(Phase::Running(_)), None) if context.partner == Partner::Gone => {
             stop(task, Why::Told(StopReason::Severed), grace, facts, now)
         }
@@ -226,7 +228,7 @@ fn toward(assignment: &Assignment, networks: &Networks, context: PlanContext, lo
             None if assignment.paused != facts.frozen => pause(assignment, facts, now),
             // The healthcheck first, so that it can end a hook that hangs.
             None => match look_up_healthcheck(assignment, facts) {
-                Turn::Wait(_) if facts.awaits_post_start(&assignment.spec) && !facts.frozen => {
+                Turn::Wait(_) if facts.checks.awaits_post_start(&assignment.spec) && !facts.frozen => {
                     Turn::Step(Step::PostStart { assignment: assignment.clone() })
                 }
                 turn => turn,

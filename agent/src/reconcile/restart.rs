@@ -67,7 +67,7 @@ fn may_have_reported_exit(facts: &Facts, leader_lost: BootTime) -> bool {
 fn uptime(facts: &Facts, outcome: &TaskStatus) -> Option<Duration> {
     match (outcome.health, facts.up_since.zip(facts.settled)) {
         _ if facts.is_restarting => None,
-        (Health::Starting | Health::Unhealthy, _) => facts.healthy_for,
+        (Health::Starting | Health::Unhealthy, _) => facts.checks.healthy_for,
         (_, Some((from, until))) => Some(until.since(from)),
         // The container exited before this agent started.
         (_, None) => Some(outcome.finished?.since(outcome.started?)),

@@ -4,10 +4,15 @@
 use std::sync::Arc;
 
 use roster_agent_containers::{Phase, Runtime};
+use roster_agent_health::{
+    Expectations, Monitor, StartAllowance,
+    listener::{Observation, Wait},
+    verdict,
+};
 use roster_model::{
     assignment::Assignment,
     id::TaskId,
-    task::{Desired, Health, Readiness},
+    task::{Desired, Health},
 };
 use roster_shim::clock::BootTime;
 use roster_util::error::Chain;
@@ -18,12 +23,7 @@ use super::{
     Event, Reconciler,
     local::{Facts, RETRY},
 };
-use crate::health::{
-    self, Check, StartAllowance, Subject,
-    listener::{self, Observation, Wait},
-    readiness,
-    verdict::Probe,
-};
+use crate::health::{self, Subject, readiness, sockets};
 
 impl<R: Runtime> Reconciler<R> {
     /// Ensures that running containers, and only those, are watched and probed.
@@ -43,27 +43,37 @@ impl<R: Runtime> Reconciler<R> {
             return work.stop_probes();
         };
         if work.readiness_probes.is_none()
-            && !facts.awaits_post_start(&assignment.spec)
-            && let Some(check) = assignment.spec.readiness.as_ref().and_then(health::resolve_readiness)
+            && !facts.checks.awaits_post_start(&assignment.spec)
+            && let Some(check) = assignment.spec.readiness.as_ref().and_then(verdict::resolve_readiness)
         {
-            let subject = subject(assignment, facts, check, started.since_boot);
+            let subject = Subject { task: task.clone(), started: started.since_boot, taken_back: facts.taken_back };
             let (runtime, changes) = (self.parts.runtime.clone(), self.readiness_changes.0.clone());
-            let watch = readiness::watch(runtime, subject, facts.ready.clone(), changes, self.parts.metrics.clone());
+            let watch = readiness::watch(
+                runtime,
+                subject,
+                check,
+                facts.checks.ready.clone(),
+                changes,
+                self.parts.metrics.clone(),
+            );
             work.readiness_probes = Some(tokio::spawn(watch).abort_handle());
         }
         let Some(prepared) = facts.prepared.as_ref().filter(|_| work.probes.is_none()) else { return };
         let spec = assignment.spec.healthcheck.as_ref();
-        let Some(check) = health::resolve(spec, prepared.healthcheck.as_ref()) else { return };
+        let Some(check) = verdict::resolve(spec, prepared.healthcheck.as_ref()) else { return };
         // Keep the health that the container had before it was paused, or before the agent restarted.
-        let judged = facts.health != Health::None;
+        let judged = facts.checks.health != Health::None;
         if !judged {
-            facts.health = self.parts.journal.record(task).and_then(|record| record.health).unwrap_or(Health::Starting);
+            facts.checks.health =
+                self.parts.journal.record(task).and_then(|record| record.health).unwrap_or(Health::Starting);
         }
-        let taken_back = facts.taken_back || judged;
-        let subject = Subject { taken_back, ..subject(assignment, facts, check, started.since_boot) };
+        let subject =
+            Subject { task: task.clone(), started: started.since_boot, taken_back: facts.taken_back || judged };
+        let expectations = Expectations::new(assignment, &prepared.exposed_ports, &check);
+        let monitor = Monitor::new(check, expectations, allowance(assignment, facts), facts.checks.health);
         let (runtime, changes, metrics) =
             (self.parts.runtime.clone(), self.changes.0.clone(), self.parts.metrics.clone());
-        let watch = health::watch(runtime, subject, facts.health, allowance(assignment, facts), changes, metrics);
+        let watch = health::watch(runtime, subject, monitor, changes, metrics);
         work.probes = Some(tokio::spawn(watch).abort_handle());
     }
 
@@ -76,66 +86,52 @@ impl<R: Runtime> Reconciler<R> {
             return;
         }
         // The file may have dropped a port, or the ledger may be from before the container was up.
-        let is_up = facts.listener.as_ref().is_some_and(|observation| observation.state.is_up());
+        let is_up = facts.checks.listener.as_ref().is_some_and(|observation| observation.state.is_up());
         if !is_up && work.listener_wait.as_ref().is_some_and(|wait| wait.is_outdated(assignment)) {
             work.listener_watch.take().inspect(AbortHandle::abort);
-            (work.listener_wait, facts.listener) = (None, None);
+            (work.listener_wait, facts.checks.listener) = (None, None);
         }
         if work.listener_wait.as_mut().is_some_and(|wait| wait.follow_ports(assignment, is_up)) {
             work.listener_watch.take().inspect(AbortHandle::abort);
-            facts.listener.iter_mut().for_each(|observation| observation.is_final = false);
+            facts.checks.listener.iter_mut().for_each(|observation| observation.is_final = false);
         }
+        let started = started.since_boot;
+        let age = BootTime::now().since(started);
         let wait = match &work.listener_wait {
             Some(wait) => wait.clone(),
-            None if facts.taken_back => {
-                Wait::new(assignment, None, allowance(assignment, facts), None, None, BootTime::now())
-            }
-            None if facts.have_probes_passed(&assignment.spec) => {
-                let has_probe = facts.health != Health::None || assignment.spec.readiness.is_some();
-                let first_ports = match &facts.prepared {
-                    Some(image) if !has_probe => Some(listener::expected_ports(assignment, image)),
-                    _ => None,
-                };
-                facts.listener = Some(Observation::default());
-                Wait::new(
-                    assignment,
-                    facts.prepared.as_ref(),
-                    allowance(assignment, facts),
-                    first_ports,
-                    Some(started.since_boot),
-                    BootTime::now(),
-                )
+            None if facts.taken_back => Wait::after_adoption(assignment, allowance(assignment, facts), age),
+            None if facts.checks.have_probes_passed(&assignment.spec) => {
+                let image_ports = facts.prepared.as_ref().map(|image| image.exposed_ports.clone()).unwrap_or_default();
+                let has_probe = facts.checks.has_probe(&assignment.spec);
+                facts.checks.listener = Some(Observation::default());
+                Wait::after_probes(assignment, &image_ports, allowance(assignment, facts), has_probe, age)
             }
             None => return,
         };
         work.listener_wait = Some(wait.clone());
-        let current = facts.listener.clone().unwrap_or_default();
+        let current = facts.checks.listener.clone().unwrap_or_default();
         if !current.is_final && work.listener_watch.is_none() {
             let runtime = self.parts.runtime.clone();
             work.listener_watch = Some(self.work.spawn(async move {
-                let observation = wait.next_observation(&*runtime, &task, &current).await;
+                let observation = sockets::next_observation(&*runtime, &task, started, &wait, &current).await;
                 Event::Listener { task, observation }
             }));
         }
     }
 
-    /// Times an update's first readiness, from when its healthcheck has passed and `post_start` has ended. A hook has
-    /// no limit, because the file cannot state how long it takes.
+    /// Times an update's first readiness.
     fn limit_readiness(&mut self, assignment: &Assignment) {
         let task = &assignment.task;
         let (Some(local), Some(work)) = (self.tasks.get_mut(task), self.task_work.get_mut(task)) else { return };
         let facts = &mut local.facts;
-        let is_awaited = assignment.update_retries.is_some()
+        let is_awaited = facts.checks.awaits_readiness(assignment)
             && matches!(local.phase, Some(Phase::Running(_)))
             && is_observed(assignment, facts)
-            && !facts.awaits_post_start(&assignment.spec)
-            && facts.readiness(&assignment.spec) == Readiness::NotReady
-            && matches!(facts.health, Health::None | Health::Healthy)
             && self.parts.journal.record(task).is_none_or(|record| record.ready.is_none());
         if !is_awaited {
             work.readiness_timer.take().inspect(AbortHandle::abort);
-            facts.readiness_timeout = None;
-        } else if work.readiness_timer.is_none() && facts.readiness_timeout.is_none() {
+            facts.checks.readiness_timeout = None;
+        } else if work.readiness_timer.is_none() && facts.checks.readiness_timeout.is_none() {
             let (runtime, allowance, assignment) =
                 (self.parts.runtime.clone(), allowance(assignment, facts), assignment.clone());
             work.readiness_timer = Some(self.work.spawn(async move {
@@ -171,34 +167,10 @@ impl<R: Runtime> Reconciler<R> {
     }
 }
 
-fn subject(assignment: &Assignment, facts: &Facts, check: Check, started: BootTime) -> Subject {
-    let ports = facts.prepared.as_ref().map(|image| listener::expected_ports(assignment, image)).unwrap_or_default();
-    let has_own_sockets = assignment.listen_ports.is_some();
-    let is_server = !ports.is_empty()
-        || assignment.detects_route_port
-        || assignment.awaited_listeners.as_ref().is_some_and(|awaited| awaited.any)
-        || has_own_sockets && matches!(check.probe, Probe::Network(_));
-    Subject {
-        task: assignment.task.clone(),
-        check,
-        started,
-        taken_back: facts.taken_back,
-        ports,
-        has_own_sockets,
-        // A worker's new version may migrate too.
-        expects_port: is_server || assignment.update_retries.is_some(),
-        can_wait_for_leader: assignment.spec.plain.is_none(),
-    }
-}
-
 fn allowance(assignment: &Assignment, facts: &Facts) -> StartAllowance {
-    let failures = facts.restarts.as_ref().map_or(assignment.restarts, |local| local.failures);
-    StartAllowance {
-        earlier_failures: failures.saturating_add(assignment.update_retries.unwrap_or_default()),
-        // The image of an adopted container may not be known yet.
-        has_writable_data: facts.prepared.as_ref().is_none_or(|image| image.has_volumes)
-            || assignment.spec.has_writable_data(),
-    }
+    // The image of an adopted container may not be known yet.
+    let has_image_volumes = facts.prepared.as_ref().is_none_or(|image| image.has_volumes);
+    StartAllowance::new(assignment, facts.restarts.as_deref(), has_image_volumes)
 }
 
 /// Whether a running container is meant to serve: it is neither paused nor about to stop.
@@ -207,7 +179,7 @@ fn is_observed(assignment: &Assignment, facts: &Facts) -> bool {
         && !assignment.paused
         && !facts.frozen
         && facts.stopping.is_none()
-        && facts.unhealthy.is_none()
+        && facts.checks.unhealthy.is_none()
 }
 
 /// Waits for the container to exit, without a timeout. Retries if the runtime returns an error.

@@ -1,15 +1,15 @@
 //! The autoscaler loop: adjusts the replica count to the load, for services with `x-autoscale`.
 //!
-//! It samples the agents' metrics every second and proposes the result of [`decide`]. A new leader starts without
+//! It samples the agents' metrics every second and proposes the result of [`Samples::decide`]. A new leader starts without
 //! samples, so the count stays until there are metrics again. A load that cannot be measured is recorded with the
 //! reason and never guessed. The loop also records the loads, all custom metrics and the proxies' traffic in the
 //! [`MetricHistory`].
 
-mod decide;
 mod load;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use roster_controller_autoscaler::{Decision, SAMPLE_INTERVAL, Samples};
 use roster_controller_core::state::{ClusterState, Service, command::Command};
 use roster_model::{
     id::ServiceId,
@@ -21,10 +21,7 @@ use roster_proto::wire::metric_series::Kind;
 use roster_util::error::chain;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use self::{
-    decide::{Decision, SAMPLE_INTERVAL, Samples},
-    load::{Measurement, Proxied, Sampler},
-};
+use self::load::{Measurement, Proxied, Sampler};
 use super::{
     Stopped,
     metric_history::{MetricHistory, Reading},

@@ -11,6 +11,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use roster_controller_autoscaler::TASK_WINDOW;
 use roster_model::{
     collect::CollectBTree,
     id::{NodeId, ServiceId, TaskId},
@@ -22,8 +23,6 @@ use tokio::time::Instant;
 use self::proxy::ProxySamples;
 pub(super) use self::proxy::Traffic;
 
-/// Averaging window for a task's metric.
-pub(super) const TASK_WINDOW: Duration = Duration::from_secs(2);
 pub(super) const HOST_WINDOW: Duration = Duration::from_secs(30);
 /// Tolerance for jitter: agents report every second, but not to the millisecond.
 const SLACK: Duration = Duration::from_millis(600);

@@ -20,7 +20,8 @@ const LAYERS: &[(&str, &str)] = &[
     ("compose", "model dockerfile"),
     ("experiment-file", "model experiment compose"),
     ("views", "model proto"),
-    ("client", "model proto tls dockerfile compose"),
+    ("convergence", "model"),
+    ("client", "model proto tls dockerfile compose convergence"),
     ("docker-api", "model proto archive compose client"),
     ("ui", "model proto compose views client"),
     (
@@ -29,15 +30,20 @@ const LAYERS: &[(&str, &str)] = &[
          docker-api ui",
     ),
     ("load", "model experiment tls"),
+    ("controller-autoscaler", "model"),
     ("controller-core", "model"),
     ("controller-planner", "model controller-core"),
     ("controller-raft", "model"),
-    ("controller", "model proto tls discovery controller-core controller-planner controller-raft"),
+    (
+        "controller",
+        "model proto tls discovery controller-autoscaler controller-core controller-planner controller-raft",
+    ),
     ("runtime", "archive"),
     ("shim", "model runtime"),
     ("probe", "model"),
     ("sync", "archive"),
     ("proxy", ""),
+    ("agent-health", "model"),
     ("agent-network", "model runtime proxy"),
     ("agent-image", "model proto tls archive dockerfile"),
     ("agent-containers", "model proto archive project-files runtime shim sync agent-network agent-image"),
@@ -45,7 +51,7 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "agent",
         "model proto tls discovery archive runtime shim probe sync agent-network agent-image agent-containers \
-         agent-builder project-files proxy",
+         agent-builder agent-health project-files proxy",
     ),
     ("test-dependencies", ""),
     ("tests", ""),
@@ -59,12 +65,16 @@ const LAYERS: &[(&str, &str)] = &[
 ];
 
 /// These start with every container or are pure, so they do without the file helpers of `util`.
-const STANDALONE: &str = "model controller-core controller-planner runtime shim";
+const STANDALONE: &str =
+    "model convergence controller-autoscaler controller-core controller-planner agent-health runtime shim";
 
 /// Crates, and the third-party crates that they must not use.
 const FORBIDDEN: &[(&str, &str)] = &[
     // No I/O.
-    ("model controller-core controller-planner", "tokio tonic nix tracing"),
+    (
+        "model convergence controller-autoscaler controller-core controller-planner agent-health",
+        "tokio tonic nix tracing",
+    ),
     // No terminal, so that other front ends can use them.
     ("compose views client docker-api ui", "clap anstream anstyle terminal_size"),
 ];

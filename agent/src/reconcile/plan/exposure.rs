@@ -251,7 +251,7 @@ fn serving_address(assignment: &Assignment, local: &Local) -> Option<Ipv4Addr> {
 /// The task's addresses on the networks where its service has a DNS name.
 fn replica(set: &AssignmentSet, assignment: &Assignment, local: &Local) -> Option<Replica> {
     // One that still gets time to start keeps its own name, which its peers may need.
-    if local.facts.unhealthy.is_some() {
+    if local.facts.checks.unhealthy.is_some() {
         return None;
     }
     let knows = |network| set.networks.get(network).is_some_and(|view| view.services.contains_key(&assignment.service));
@@ -263,7 +263,7 @@ fn replica(set: &AssignmentSet, assignment: &Assignment, local: &Local) -> Optio
         host_names: assignment.spec.replica_host_names(assignment.spec.hostname.as_deref()),
         addresses,
         ready: local.facts.is_serving(&assignment.spec),
-        excluded: local.facts.readiness(&assignment.spec) == Readiness::NotReady,
+        excluded: local.facts.checks.readiness(&assignment.spec) == Readiness::NotReady,
         node_is_down: false,
     })
 }

@@ -37,8 +37,8 @@ fn only_healthy_time_resets_the_count() {
     let after_a_long_run = |health, healthy_for: Option<u64>| {
         restart(CRASH, |it, Local { facts, .. }| {
             it.restarts = 3;
-            (facts.up_since, facts.health) = (Some(at(0)), health);
-            facts.healthy_for = healthy_for.map(Duration::from_secs);
+            (facts.up_since, facts.checks.health) = (Some(at(0)), health);
+            facts.checks.healthy_for = healthy_for.map(Duration::from_secs);
         })
     };
     assert_eq!(after_a_long_run(Health::None, None), Some((0, 1)));

@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use roster_controller_autoscaler::Load;
 use roster_controller_core::state::{ClusterState, Service};
 use roster_controller_planner::Clock;
 use roster_model::{
@@ -18,7 +19,6 @@ use roster_model::{
 use roster_proto::wire::metric_sample::Outcome;
 use tokio::time::Instant;
 
-use super::decide::Load;
 use crate::leader::usage::{Traffic, UsageSample, UsageStore, Use};
 
 const OLD_AGENT: &str = "its node's agent is too old to report this metric: upgrade it";

@@ -11,7 +11,7 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use roster_client::{
     Client,
-    converge::{Seen, stall::Stall},
+    converge::{Deadline, Seen},
     diagnosis,
 };
 use roster_model::{
@@ -32,15 +32,10 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const NOTE_DELAY: Duration = Duration::from_secs(3);
 /// After this time, the wait for a new version is explained, and again whenever it has doubled.
 const SLOW_START: Duration = Duration::from_secs(15);
-/// A start extends the default timeout by at most this much, because agents before 0.6.0 do not end every start.
-const MAX_START_WAIT: Duration = Duration::from_secs(3600);
 
 pub(super) struct Observer {
     /// The version of the change that the command waits for.
     version: Version,
-    /// The default timeout, if it applies. It counts from the last progress of a download or of the replicas.
-    sliding_timeout: Option<Duration>,
-    stops_at_stall: bool,
     state: Mutex<State>,
 }
 
@@ -48,10 +43,7 @@ struct State {
     /// `None` with `--quiet`.
     progress: Option<Progress>,
     seen: Arc<Seen>,
-    deadline: Option<Instant>,
-    /// The highest number so far, so that a crash loop is no progress.
-    replicas_done: usize,
-    last_progress: Instant,
+    deadline: Deadline,
     observed: Observed,
 }
 
@@ -78,21 +70,14 @@ type Notes = BTreeMap<(ServiceId, Topic), String>;
 
 impl Observer {
     pub(super) fn new(waiting: &Waiting, version: Version, quiet: bool) -> Self {
-        let (timeout, is_default) = (waiting.timeout(), waiting.timeout.is_none());
+        let stops_at_stall = waiting.stops_at_stall || io::stderr().is_terminal();
         let state = State {
             progress: (!quiet).then(Progress::on_stderr),
             seen: Arc::default(),
-            deadline: (!timeout.is_zero()).then(|| Instant::now() + timeout),
-            replicas_done: 0,
-            last_progress: Instant::now(),
+            deadline: Deadline::new(waiting.timeout, stops_at_stall, Instant::now()),
             observed: Observed::default(),
         };
-        Self {
-            version,
-            sliding_timeout: is_default.then_some(timeout),
-            stops_at_stall: is_default && (waiting.stops_at_stall || io::stderr().is_terminal()),
-            state: Mutex::new(state),
-        }
+        Self { version, state: Mutex::new(state) }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -100,31 +85,20 @@ impl Observer {
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let state = self.state();
-        if state.observed.has_stalled { Some(Instant::now()) } else { state.deadline }
+        self.state().deadline.end(Instant::now())
     }
 
     pub(super) fn draw(&self, seen: &Seen, settling: Option<Duration>) -> io::Result<()> {
         let mut state = self.state();
         state.seen = Arc::new(seen.clone());
-        let replicas_done = seen.replicas_done();
-        let has_progressed = replicas_done > state.replicas_done;
-        if has_progressed {
-            (state.replicas_done, state.last_progress) = (replicas_done, Instant::now());
-        }
-        let is_starting = seen.services.iter().any(|view| view.assessment.is_starting);
-        if let Some(timeout) = self.sliding_timeout
-            && (has_progressed || is_starting && state.last_progress.elapsed() < MAX_START_WAIT)
-        {
-            state.deadline = Some(Instant::now() + timeout);
-        }
+        state.deadline.observe_progress(seen, Instant::now());
         state.progress.iter_mut().try_for_each(|progress| progress.draw(&seen.services, &seen.tasks, settling, now()))
     }
 
     pub(super) fn finish(self) -> io::Result<Observed> {
         let mut state = self.state();
         state.progress.iter_mut().try_for_each(Progress::erase)?;
-        Ok(std::mem::take(&mut state.observed))
+        Ok(Observed { has_stalled: state.deadline.has_stalled(), ..std::mem::take(&mut state.observed) })
     }
 
     fn say(&self, text: &str) -> io::Result<()> {
@@ -133,13 +107,12 @@ impl Observer {
 
     /// Examines the latest state, until it is dropped.
     pub(super) async fn run(&self, client: &Client) -> io::Result<Infallible> {
-        let (mut stall, mut downloaded) = (Stall::default(), 0);
         let (mut pending, mut said) = (BTreeMap::new(), BTreeSet::new());
         let mut slow_starts = BTreeMap::new();
         loop {
             tokio::time::sleep(INTERVAL).await;
             let seen = self.state().seen.clone();
-            let is_downloading = self.follow_downloads(client, &seen, &mut downloaded).await;
+            self.follow_downloads(client, &seen).await;
             if self.state().progress.is_some() {
                 self.report_failures(client, &seen).await?;
                 self.report_slow_starts(client, &seen, &mut slow_starts).await?;
@@ -154,22 +127,16 @@ impl Observer {
                     }
                 }
             }
-            self.state().observed.has_stalled =
-                self.stops_at_stall && stall.observe(&seen, is_downloading, Instant::now());
+            self.state().deadline.observe_failures(&seen, Instant::now());
         }
     }
 
-    /// Returns whether there is a download. `downloaded` is their total size at the last call.
-    async fn follow_downloads(&self, client: &Client, seen: &Seen, downloaded: &mut u64) -> bool {
+    async fn follow_downloads(&self, client: &Client, seen: &Seen) {
         let downloads = diagnosis::service_downloads(client, &seen.services, &seen.tasks).await;
-        let (bytes, mut state) = (downloads.iter().map(|download| download.bytes).sum(), self.state());
-        if let Some(timeout) = self.sliding_timeout
-            && std::mem::replace(downloaded, bytes) < bytes
-        {
-            state.deadline = Some(Instant::now() + timeout);
-        }
+        let bytes = (!downloads.is_empty()).then(|| downloads.iter().map(|download| download.bytes).sum());
+        let mut state = self.state();
+        state.deadline.observe_downloads(bytes, Instant::now());
         state.progress.iter_mut().for_each(|progress| progress.set_downloads(&downloads));
-        !downloads.is_empty()
     }
 
     /// `waits` has when each task was first seen, and after what time it is reported next.

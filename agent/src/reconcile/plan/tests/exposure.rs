@@ -28,13 +28,13 @@ fn ports_forward_only_to_serving_containers() {
         tasks.insert(id(name), local);
     };
     add("c", 4, RUN, &|_| {});
-    add("healthy", 2, RUN, &|facts| facts.health = roster_model::task::Health::Healthy);
+    add("healthy", 2, RUN, &|facts| facts.checks.health = roster_model::task::Health::Healthy);
     add("taken-back", 3, RUN, &|facts| {
-        facts.health = roster_model::task::Health::Starting;
+        facts.checks.health = roster_model::task::Health::Starting;
         facts.taken_back = true;
     });
-    add("starting", 5, RUN, &|facts| facts.health = roster_model::task::Health::Starting);
-    add("unhealthy", 6, RUN, &|facts| facts.health = roster_model::task::Health::Unhealthy);
+    add("starting", 5, RUN, &|facts| facts.checks.health = roster_model::task::Health::Starting);
+    add("unhealthy", 6, RUN, &|facts| facts.checks.health = roster_model::task::Health::Unhealthy);
     add("told", 7, down(), &|_| {});
     let Some(Step::Publish { exposure, behind }) = publish(&set, &Remote::default(), &[], &tasks, true, None) else {
         panic!("nothing is published")
@@ -65,7 +65,7 @@ fn a_container_leaves_dns_before_it_stops() {
         let address = Ipv4Addr::new(10, 1, 0, last);
         let (at, since_boot) = (at(0).wall, at(0).boot);
         local.observe(Some(Phase::Running(Started { pid: 1, address: Some(address), at, since_boot })));
-        local.facts.health = health;
+        local.facts.checks.health = health;
         let addresses = [(network.clone(), address)].into();
         set.tasks.insert(id(name), Assignment { addresses, ports: Vec::new(), ..assignment(name, desired) });
         tasks.insert(id(name), local);
@@ -75,8 +75,8 @@ fn a_container_leaves_dns_before_it_stops() {
     add("unhealthy", 4, RUN, Health::Unhealthy);
     add("told", 5, down(), Health::Healthy);
     add("slow", 6, RUN, Health::Unhealthy);
-    let unhealthy = crate::reconcile::local::Unhealthy { failures: 3, output: String::new() };
-    tasks.get_mut(&id("unhealthy")).unwrap().facts.unhealthy = Some(unhealthy);
+    let unhealthy = roster_agent_health::Unhealthy { failures: 3, output: String::new() };
+    tasks.get_mut(&id("unhealthy")).unwrap().facts.checks.unhealthy = Some(unhealthy);
     let Some(Step::Publish { exposure, behind }) = publish(&set, &Remote::default(), &[], &tasks, true, None) else {
         panic!("nothing is published")
     };

@@ -150,8 +150,8 @@ impl Host {
 
     fn sicken(&mut self, task: &TaskId) {
         if let Some(local) = self.tasks.get_mut(task).filter(|local| matches!(local.phase, Some(Phase::Running(_)))) {
-            local.facts.health = roster_model::task::Health::Unhealthy;
-            local.facts.unhealthy = Some(local::Unhealthy { failures: 1, output: String::new() });
+            local.facts.checks.health = roster_model::task::Health::Unhealthy;
+            local.facts.checks.unhealthy = Some(roster_agent_health::Unhealthy { failures: 1, output: String::new() });
         }
     }
 

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use roster_agent_containers::{Ended, Exit, Prepared, RuntimeError, Started};
 
 use super::*;
-use crate::reconcile::local::{Done, START_TRIES, Unhealthy, status};
+use crate::reconcile::local::{Done, START_TRIES, status};
 
 struct Scenario {
     title: &'static str,
@@ -87,8 +87,8 @@ fn outcome(local: &mut Local, acknowledged: bool) {
 }
 
 fn unhealthy(local: &mut Local) {
-    local.facts.health = roster_model::task::Health::Unhealthy;
-    local.facts.unhealthy = Some(Unhealthy { failures: 3, output: "503".into() });
+    local.facts.checks.health = roster_model::task::Health::Unhealthy;
+    local.facts.checks.unhealthy = Some(roster_agent_health::Unhealthy { failures: 3, output: "503".into() });
 }
 
 fn making() -> Vec<Scenario> {

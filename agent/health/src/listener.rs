@@ -4,21 +4,18 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use roster_agent_containers::{Prepared, Runtime};
 use roster_model::{
     assignment::{Assignment, PublishedPort},
     cause::Cause,
     collect::CollectBTree,
-    id::TaskId,
     listeners::{AwaitedListeners, LISTEN_TIMEOUT, Listeners, only_port},
     spec::{ExposedPort, Protocol, RestartCondition},
 };
-use roster_shim::clock::BootTime;
 
 use super::allowance::StartAllowance;
 
 /// Most programs listen within this time. Their start then takes one report instead of two.
-const REPORT_DELAY: Duration = Duration::from_millis(100);
+pub const REPORT_DELAY: Duration = Duration::from_millis(100);
 /// A port that a running program opens later than this, such as a debugger's, is not expected of its replacement.
 const OBSERVATION_TIME: Duration = Duration::from_secs(300);
 /// Limits the size of a report. With this many ports, a route must name one anyway.
@@ -81,10 +78,10 @@ pub struct Wait {
     /// Set for an update that is expected to listen.
     allowance: Option<StartAllowance>,
     may_be_job: bool,
-    /// When the container started. `None`: an earlier agent started it.
-    started: Option<BootTime>,
+    /// The agent has observed the container since its start.
+    knows_start: bool,
     /// When the wait began, which is after the container's probes have passed.
-    began: BootTime,
+    began: Duration,
 }
 
 impl Listener {
@@ -94,20 +91,37 @@ impl Listener {
 }
 
 impl Wait {
-    /// `first_ports`: see [`expected_ports`]. They are `None` if the container has a probe.
-    pub fn new(
+    /// The wait for a container that this agent has started. `image_ports`: those of its image's `EXPOSE`.
+    pub fn after_probes(
         assignment: &Assignment,
-        image: Option<&Prepared>,
+        image_ports: &BTreeSet<u16>,
+        allowance: StartAllowance,
+        has_probe: bool,
+        age: Duration,
+    ) -> Self {
+        let first_ports = (!has_probe).then(|| expected_ports(assignment, image_ports));
+        Self::new(assignment, image_ports, allowance, first_ports, true, age)
+    }
+
+    /// The wait for a container that an earlier agent has started.
+    pub fn after_adoption(assignment: &Assignment, allowance: StartAllowance, age: Duration) -> Self {
+        Self::new(assignment, &BTreeSet::new(), allowance, None, false, age)
+    }
+
+    /// `first_ports`: see [`expected_ports`]. They are `None` if the container has a probe.
+    fn new(
+        assignment: &Assignment,
+        image_ports: &BTreeSet<u16>,
         allowance: StartAllowance,
         first_ports: Option<BTreeSet<u16>>,
-        started: Option<BootTime>,
-        began: BootTime,
+        knows_start: bool,
+        began: Duration,
     ) -> Self {
         let (declared, detects_route_port) = (declared_ports(assignment), assignment.detects_route_port);
         let replacement = assignment.awaited_listeners.as_ref();
         let awaited = match (replacement, first_ports) {
             // An adopted container has been serving, and continues to.
-            _ if started.is_none() && !is_required(assignment) => Awaited::Nothing,
+            _ if !knows_start && !is_required(assignment) => Awaited::Nothing,
             (Some(awaited), _) if !awaited.ports.is_empty() => Awaited::AllOf(awaited.ports.clone()),
             _ if detects_route_port && is_required(assignment) => Awaited::RoutePort,
             (Some(awaited), Some(_)) if awaited.any => Awaited::AnyPort,
@@ -119,8 +133,8 @@ impl Wait {
         };
         let timeout = replacement.map_or(LISTEN_TIMEOUT, |awaited| awaited.timeout);
         let requested = replacement.cloned();
-        let image_ports = image.iter().flat_map(|image| &image.exposed_ports).copied().map(tcp).collect_set();
-        let same_command = replacement.filter(|awaited| awaited.has_same_command && started.is_some());
+        let image_ports = image_ports.iter().copied().map(tcp).collect_set();
+        let same_command = replacement.filter(|awaited| awaited.has_same_command && knows_start);
         let optional = same_command.map(|awaited| &awaited.image_ports & &image_ports).unwrap_or_default();
         let image_ports = &image_ports - &declared;
         let is_expected = is_required(assignment) || assignment.update_retries.is_some() && same_command.is_some();
@@ -135,7 +149,7 @@ impl Wait {
             detects_route_port,
             allowance,
             may_be_job: may_be_job(assignment),
-            started,
+            knows_start,
             began,
         }
     }
@@ -154,45 +168,39 @@ impl Wait {
         self.detects_route_port |= assignment.detects_route_port;
         if is_up {
             // The time at which the new ports were opened is unknown.
-            self.started = None;
+            self.knows_start = false;
         }
         true
     }
 
-    /// Polls until the observation differs from `current`, and returns the new one.
-    pub async fn next_observation<R: Runtime>(&self, runtime: &R, task: &TaskId, current: &Observation) -> Observation {
-        let with_udp = self.declared.iter().any(is_udp);
-        loop {
-            // These are read first, so that an awaited port that opens in between does not count as a wrong one.
-            let bound = match current.state {
-                Listener::Awaited | Listener::Failed if self.allowance.is_some() => bound_ports(runtime, task).await,
-                _ => BTreeSet::new(),
-            };
-            let sockets = read_sockets(runtime, task, with_udp).await;
-            let now = BootTime::now();
-            let next = self.observe(current, &sockets, &bound, now);
-            if next != *current {
-                return next;
+    pub fn needs_udp(&self) -> bool {
+        self.declared.iter().any(is_udp)
+    }
+
+    /// Whether the next observation depends on the ports on localhost.
+    pub fn needs_bound_ports(&self, current: &Observation) -> bool {
+        matches!(current.state, Listener::Awaited | Listener::Failed) && self.allowance.is_some()
+    }
+
+    /// The time until the sockets are read again.
+    pub fn pause(&self, current: &Observation, age: Duration) -> Duration {
+        let waited = age.saturating_sub(self.began);
+        match current.state {
+            Listener::Expected | Listener::Awaited => {
+                (waited / 10).clamp(Duration::from_millis(1), REPORT_DELAY).max(waited / 300)
             }
-            let waited = now.since(self.began);
-            let interval = match next.state {
-                Listener::Expected | Listener::Awaited => {
-                    (waited / 10).clamp(Duration::from_millis(1), REPORT_DELAY).max(waited / 300)
-                }
-                Listener::Failed => Duration::from_secs(1),
-                Listener::Overdue | Listener::Found => (waited / 4).clamp(REPORT_DELAY, LISTEN_TIMEOUT),
-            };
-            tokio::time::sleep(interval).await;
+            Listener::Failed => Duration::from_secs(1),
+            Listener::Overdue | Listener::Found => (waited / 4).clamp(REPORT_DELAY, LISTEN_TIMEOUT),
         }
     }
 
     /// `sockets` are reachable from outside, while `bound` includes the TCP ports on localhost.
-    fn observe(
+    pub fn observe(
         &self,
         current: &Observation,
         sockets: &BTreeSet<ExposedPort>,
         bound: &BTreeSet<u16>,
-        now: BootTime,
+        age: Duration,
     ) -> Observation {
         let (ports, image_ports) = (sockets & &self.declared, sockets & &self.image_ports);
         // Clients bind UDP ports too.
@@ -208,7 +216,7 @@ impl Wait {
             Awaited::OneOf(awaited) => !awaited.is_disjoint(sockets),
             Awaited::AllOf(awaited) => awaited.is_subset(sockets),
         };
-        let waited = now.since(self.began);
+        let waited = age.saturating_sub(self.began);
         let served = self.requested.as_ref().map(|requested| &requested.ports & sockets).unwrap_or_default();
         let is_elsewhere =
             bound.iter().copied().map(tcp).any(|port| !served.contains(&port) && !self.optional.contains(&port));
@@ -244,7 +252,7 @@ impl Wait {
             Some(known) if known.any && known.ports == found.ports && known.image_ports == found.image_ports => {
                 Listeners { start_time: known.start_time, ..found }
             }
-            _ => Listeners { start_time: self.started.map(|started| now.since(started)), ..found },
+            _ => Listeners { start_time: self.knows_start.then_some(age), ..found },
         };
         Observation { state, cause, listeners: Some(listeners), is_final, ..Observation::default() }
     }
@@ -309,54 +317,35 @@ pub fn is_required(assignment: &Assignment) -> bool {
 }
 
 /// The TCP ports of which a replica without a predecessor should listen on one. Empty if nothing is known.
-pub fn expected_ports(assignment: &Assignment, image: &Prepared) -> BTreeSet<u16> {
+pub(crate) fn expected_ports(assignment: &Assignment, image_ports: &BTreeSet<u16>) -> BTreeSet<u16> {
     // `EXPOSE` describes the image's own command, not a worker that shares a server's image.
     let runs_image_command = assignment.spec.command.is_none() && assignment.spec.entrypoint.is_none();
     match &assignment.listen_ports {
-        Some(ports) if ports.is_empty() && runs_image_command => image.exposed_ports.clone(),
+        Some(ports) if ports.is_empty() && runs_image_command => image_ports.clone(),
         ports => ports.clone().unwrap_or_default(),
     }
 }
 
 /// Whether only a listening socket tells the replica from work that runs to completion, which must not be rebalanced.
-pub fn may_be_job(assignment: &Assignment) -> bool {
+pub(crate) fn may_be_job(assignment: &Assignment) -> bool {
     assignment.restart_policy.as_ref().is_some_and(|policy| policy.condition == RestartCondition::OnFailure)
-}
-
-/// Whether the container listens on one of these TCP ports. True if there is none.
-pub(super) async fn listens<R: Runtime>(runtime: &R, task: &TaskId, ports: &BTreeSet<u16>) -> bool {
-    ports.is_empty() || read_sockets(runtime, task, false).await.iter().any(|socket| ports.contains(&socket.port))
-}
-
-/// Whether the container listens on any TCP port, even if only on localhost.
-pub(super) async fn has_port<R: Runtime>(runtime: &R, task: &TaskId) -> bool {
-    !bound_ports(runtime, task).await.is_empty()
-}
-
-async fn bound_ports<R: Runtime>(runtime: &R, task: &TaskId) -> BTreeSet<u16> {
-    empty_after_error(task, runtime.bound_ports(task).await)
-}
-
-async fn read_sockets<R: Runtime>(runtime: &R, task: &TaskId, with_udp: bool) -> BTreeSet<ExposedPort> {
-    empty_after_error(task, runtime.listening_ports(task, with_udp).await)
-}
-
-/// The usual reason for an error is an exit, which has its own watcher.
-fn empty_after_error<T>(task: &TaskId, sockets: std::io::Result<BTreeSet<T>>) -> BTreeSet<T> {
-    sockets.unwrap_or_else(|error| {
-        tracing::debug!(%task, "cannot list the container's sockets: {error}");
-        BTreeSet::new()
-    })
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
+    use roster_model::{id::Slot, spec::TaskSpec};
+
     use super::{
         Listener::{Awaited, Failed, Found, Overdue},
         *,
     };
+
+    fn assignment() -> Assignment {
+        let spec = TaskSpec::of_image("web");
+        Assignment::new("a".parse().unwrap(), "shop/web".parse().unwrap(), Slot::Replica(1), spec)
+    }
 
     fn ports(texts: &[&str]) -> BTreeSet<ExposedPort> {
         texts.iter().flat_map(|text| ExposedPort::parse(text).unwrap()).collect()
@@ -364,7 +353,7 @@ mod tests {
 
     /// A replica without a probe that exposes 80, 9100 and 53/udp. `awaited`: its predecessor's ports.
     fn wait(awaited: Option<&[&str]>, is_required: bool) -> Wait {
-        let mut assignment = crate::tests::restartable("a");
+        let mut assignment = assignment();
         assignment.exposed = ports(&["80", "9100", "53/udp"]);
         assignment.awaited_listeners = awaited.map(|texts| AwaitedListeners {
             ports: ports(texts),
@@ -375,11 +364,11 @@ mod tests {
         });
         Wait::new(
             &assignment,
-            None,
+            &BTreeSet::new(),
             StartAllowance::default(),
             Some([80, 9100].into()),
-            Some(BootTime(Duration::ZERO)),
-            BootTime(Duration::ZERO),
+            true,
+            Duration::ZERO,
         )
     }
 
@@ -388,7 +377,7 @@ mod tests {
         let mut current = Observation::default();
         samples.map(|(seconds, sockets)| {
             let bound = ports(sockets).iter().filter(|port| !is_udp(port)).map(|port| port.port).collect();
-            current = wait.observe(&current, &ports(sockets), &bound, BootTime(Duration::from_secs(seconds)));
+            current = wait.observe(&current, &ports(sockets), &bound, Duration::from_secs(seconds));
             current.clone()
         })
     }
@@ -426,7 +415,7 @@ mod tests {
 
     #[test]
     fn the_same_command_waits_for_the_image_ports_of_its_predecessor_but_does_not_need_them() {
-        let image = Prepared { exposed_ports: [4369, 5671, 5672].into(), ..Prepared::default() };
+        let image = BTreeSet::from([4369, 5671, 5672]);
         let states = |has_same_command, exposed: &[&str]| {
             let awaited = AwaitedListeners {
                 any: true,
@@ -435,14 +424,8 @@ mod tests {
                 has_same_command,
                 ..AwaitedListeners::default()
             };
-            let assignment = Assignment {
-                awaited_listeners: Some(awaited),
-                exposed: ports(exposed),
-                ..crate::tests::restartable("a")
-            };
-            let start = BootTime(Duration::ZERO);
-            let wait =
-                Wait::new(&assignment, Some(&image), StartAllowance::default(), Some([].into()), Some(start), start);
+            let assignment = Assignment { awaited_listeners: Some(awaited), exposed: ports(exposed), ..assignment() };
+            let wait = Wait::new(&assignment, &image, StartAllowance::default(), Some([].into()), true, Duration::ZERO);
             play(&wait, [(1, &["4369"]), (30, &["4369"]), (31, &["4369", "5672"])]).map(|seen| seen.state)
         };
         assert_eq!(states(true, &[]), [Awaited, Overdue, Found]);
@@ -474,10 +457,8 @@ mod tests {
     #[test]
     fn a_route_without_a_port_needs_any_port_at_first_and_a_clear_one_in_an_update() {
         let wait = |awaited_listeners| {
-            let assignment =
-                Assignment { detects_route_port: true, awaited_listeners, ..crate::tests::restartable("a") };
-            let start = BootTime(Duration::ZERO);
-            Wait::new(&assignment, None, StartAllowance::default(), Some([].into()), Some(start), start)
+            let assignment = Assignment { detects_route_port: true, awaited_listeners, ..assignment() };
+            Wait::after_probes(&assignment, &BTreeSet::new(), StartAllowance::default(), false, Duration::ZERO)
         };
         let seen = play(&wait(None), [(1, &[]), (2, &["9100"]), (3, &["80", "9100"])]);
         assert_eq!(
@@ -494,8 +475,8 @@ mod tests {
 
     #[test]
     fn the_ports_of_the_image_count_only_for_its_own_command() {
-        let image = Prepared { exposed_ports: [5432].into(), ..Prepared::default() };
-        let mut assignment = crate::tests::restartable("a");
+        let image = BTreeSet::from([5432]);
+        let mut assignment = assignment();
         assert_eq!(expected_ports(&assignment, &image), [].into());
         assignment.listen_ports = Some([80].into());
         assert_eq!(expected_ports(&assignment, &image), [80].into());

@@ -13,13 +13,13 @@ fn check(retries: u32, start_period: u64) -> Check {
     }
 }
 
-fn at(seconds: u64) -> BootTime {
-    BootTime(Duration::from_secs(seconds))
+fn at(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
 }
 
 /// Feeds one probe per second (`+` passes, `-` fails), starting at second 1, and returns the health after each.
 fn healths(check: &Check, probes: &str) -> String {
-    let mut verdict = Verdict::new(at(0));
+    let mut verdict = Verdict::new(Health::Starting);
     let letter = |health| match health {
         Health::None => '?',
         Health::Starting => 's',
@@ -50,7 +50,7 @@ fn probes_add_up_to_a_health() {
 
 #[test]
 fn the_last_failure_is_reported() {
-    let mut verdict = Verdict::new(at(0));
+    let mut verdict = Verdict::new(Health::Starting);
     for second in 1..=2 {
         verdict.observe(&check(2, 0), ProbeResult { passed: false, output: format!("at {second}") }, at(second));
     }
@@ -59,7 +59,7 @@ fn the_last_failure_is_reported() {
 
 #[test]
 fn probes_come_faster_in_the_start_period() {
-    let mut verdict = Verdict::new(at(0));
+    let mut verdict = Verdict::new(Health::Starting);
     assert_eq!(verdict.pause(&check(3, 5), at(0)), SECOND / 10);
     assert_eq!(verdict.pause(&check(3, 5), at(5)), SECOND);
     verdict.observe(&check(3, 5), ProbeResult { passed: true, output: String::new() }, at(1));
@@ -101,7 +101,7 @@ fn replaced_at(mut verdict: Verdict, allowance: StartAllowance, passes: std::ops
 fn the_time_until_a_container_that_was_never_healthy_is_replaced_doubles() {
     let ages = |has_writable_data| {
         [0, 1, 2, 6, 40].map(|earlier_failures| {
-            replaced_at(Verdict::new(at(0)), StartAllowance { earlier_failures, has_writable_data }, 0..0)
+            replaced_at(Verdict::new(Health::Starting), StartAllowance { earlier_failures, has_writable_data }, 0..0)
         })
     };
     assert_eq!(ages(false), [3, 6, 12, 192, 192]);
@@ -111,20 +111,20 @@ fn the_time_until_a_container_that_was_never_healthy_is_replaced_doubles() {
 #[test]
 fn a_container_that_has_been_healthy_is_replaced_on_schedule() {
     let allowance = StartAllowance { earlier_failures: 3, has_writable_data: true };
-    assert_eq!(replaced_at(Verdict::new(at(0)), allowance, 50..60), 62);
-    assert_eq!(replaced_at(Verdict::with_health(at(0), Health::Healthy), allowance, 0..0), 3);
+    assert_eq!(replaced_at(Verdict::new(Health::Starting), allowance, 50..60), 62);
+    assert_eq!(replaced_at(Verdict::new(Health::Healthy), allowance, 0..0), 3);
 }
 
 #[test]
 fn a_restart_of_the_agent_does_not_shorten_the_allowance() {
     let allowance = StartAllowance { earlier_failures: 1, has_writable_data: true };
-    assert_eq!(replaced_at(Verdict::with_health(at(0), Health::Unhealthy), allowance, 0..0), 600);
+    assert_eq!(replaced_at(Verdict::new(Health::Unhealthy), allowance, 0..0), 600);
 }
 
 #[test]
 fn the_time_before_a_program_opens_a_port_extends_its_allowance_up_to_five_minutes() {
     let replaced_at = |opens_at, earlier_failures| {
-        let (check, mut verdict) = (check(3, 0), Verdict::new(at(0)));
+        let (check, mut verdict) = (check(3, 0), Verdict::new(Health::Starting));
         (1..10_000).find(|second| {
             if *second < opens_at {
                 verdict.observe_no_port(at(*second));

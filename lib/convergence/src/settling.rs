@@ -26,7 +26,7 @@ pub struct Settling {
 
 impl Settling {
     /// The time at which all running replicas will have run long enough. `settle` overrides their specs' `monitor`.
-    pub(super) fn over(
+    pub fn over(
         &mut self,
         services: &[ServiceView],
         tasks: &[Task],
@@ -54,7 +54,7 @@ impl Settling {
 }
 
 /// Whether the update has reached every replica, but could still be rolled back. `--settle` does not shorten this.
-pub(super) fn awaits_confirmation(view: &ServiceView) -> bool {
+pub fn awaits_confirmation(view: &ServiceView) -> bool {
     view.converged && view.assessment.is_provisional && !view.spec.is_job()
 }
 

@@ -18,7 +18,7 @@
 //! once the earlier sample shows the load starting to rise, the later one covers only the new load: a jump causes one
 //! decision, with the right count. A rise that is small next to the load's recent noise must show in longer means.
 //! **Scaling down** goes to the count for the mean of the whole delay, or for the highest load that lasted longer than a
-//! peak. With `requests`, [`slowdown`] may keep more.
+//! peak. With `requests`, `slowdown` may keep more.
 //!
 //! **A custom metric** is followed exactly, without a dead band or a filter for noise: it may be the user's own policy,
 //! and a single job in a queue needs a worker.
@@ -30,10 +30,11 @@ use std::{collections::VecDeque, time::Duration};
 use roster_model::spec::{Autoscale, MILLI, Measure, Thousandths};
 
 use self::slowdown::{Slowdown, SlowdownDetector};
-use crate::leader::usage::TASK_WINDOW;
 
+/// Averaging window for a task's metric.
+pub const TASK_WINDOW: Duration = Duration::from_secs(2);
 /// Interval between samples. Metrics are at most this old.
-pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The samples between two whose averaging windows do not overlap.
 const BETWEEN: usize = (TASK_WINDOW.as_secs() / SAMPLE_INTERVAL.as_secs()) as usize;
 /// The number of samples in a mean, and by how many times the noise it must exceed what the replicas can take.
@@ -51,26 +52,26 @@ const AT_MAX: &str = ", and no more replicas are allowed";
 
 /// A service's load at one point in time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Load {
+pub struct Load {
     /// Sum over all counted replicas, in thousandths like the target.
-    pub(super) total: u64,
+    pub total: u64,
     /// Number of counted replicas: those that have been up long enough and have fresh metrics.
-    pub(super) measured: u32,
+    pub measured: u32,
     /// The replicas that fit on no node, and so have no load.
-    pub(super) unplaced: u32,
+    pub unplaced: u32,
     /// The counted replicas' requests in flight, in thousandths.
-    pub(super) in_flight: u64,
+    pub in_flight: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Decision {
-    pub(super) to: u32,
-    pub(super) why: String,
+pub struct Decision {
+    pub to: u32,
+    pub why: String,
 }
 
 /// The recent samples of one service's load.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Samples {
+pub struct Samples {
     /// The newest first.
     recent: VecDeque<Sample>,
     last_up: Option<Duration>,
@@ -78,7 +79,7 @@ pub(super) struct Samples {
     first_up: Option<Load>,
     slowdown: SlowdownDetector,
     /// Why the last sample kept more replicas than its load needs.
-    pub(super) held_because: Option<String>,
+    pub held_because: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -99,13 +100,7 @@ impl Sample {
 
 impl Samples {
     /// `replicas` is the current desired count; `now` is any monotonic time.
-    pub(super) fn decide(
-        &mut self,
-        autoscale: &Autoscale,
-        replicas: u32,
-        load: Load,
-        now: Duration,
-    ) -> Option<Decision> {
+    pub fn decide(&mut self, autoscale: &Autoscale, replicas: u32, load: Load, now: Duration) -> Option<Decision> {
         if self.recent.front().is_some_and(|last| last.at + GAP < now) {
             self.recent.clear();
         }

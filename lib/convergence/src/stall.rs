@@ -16,7 +16,7 @@ const GRACE: Duration = Duration::from_secs(5);
 const RESTARTS: u32 = 3;
 
 #[derive(Debug, Default)]
-pub struct Stall {
+pub(crate) struct Stall {
     /// Since when nothing has been starting.
     idle_since: Option<Instant>,
     /// Each service's restarts at the end of the grace period, and the exit code of its last failure.
@@ -25,7 +25,7 @@ pub struct Stall {
 
 impl Stall {
     /// Returns whether the stack has stalled. Call it regularly.
-    pub fn observe(&mut self, seen: &Seen, is_downloading: bool, now: Instant) -> bool {
+    pub(crate) fn observe(&mut self, seen: &Seen, is_downloading: bool, now: Instant) -> bool {
         let tasks = |view: &ServiceView| -> Vec<&Task> {
             seen.tasks.iter().filter(|task| task.service == view.id && task.spec_version == view.spec_version).collect()
         };

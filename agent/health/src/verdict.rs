@@ -1,4 +1,4 @@
-//! Derives a container's health from its probe results. Pure: the caller supplies the results and the time.
+//! Derives a container's health from its probe results.
 //!
 //! The rules are Docker's (Dockerfile reference, HEALTHCHECK): a probe starts `interval` after the previous one
 //! finished; `retries` consecutive failures make a container unhealthy; one success makes it healthy. Within
@@ -13,7 +13,6 @@ use roster_model::{
     spec::{HealthTest, Healthcheck, NetworkProbe},
     task::Health,
 };
-use roster_shim::clock::BootTime;
 
 use super::allowance::StartAllowance;
 
@@ -101,7 +100,6 @@ pub struct ProbeResult {
 /// The health state of one container, accumulated from its probes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
-    started: BootTime,
     health: Health,
     failures: u32,
     output: String,
@@ -113,16 +111,10 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// The initial state of a container that started at `started` and has not been probed yet.
-    pub fn new(started: BootTime) -> Self {
-        Self::with_health(started, Health::Starting)
-    }
-
-    /// The state of a container whose health is known from earlier probes.
-    pub fn with_health(started: BootTime, health: Health) -> Self {
+    /// `health` is known from earlier probes, or else `Starting`.
+    pub fn new(health: Health) -> Self {
         let was_healthy = health == Health::Healthy;
         Self {
-            started,
             health,
             failures: 0,
             output: String::new(),
@@ -147,23 +139,23 @@ impl Verdict {
     }
 
     /// Delay from the end of the last probe (initially, from the container's start) to the next probe.
-    pub fn pause(&self, check: &Check, now: BootTime) -> Duration {
-        if self.in_start_period(check, now) { check.start_interval } else { check.interval }
+    pub fn pause(&self, check: &Check, age: Duration) -> Duration {
+        if self.in_start_period(check, age) { check.start_interval } else { check.interval }
     }
 
-    /// Records a probe that finished at `now`. Returns true if the health changed.
-    pub fn observe(&mut self, check: &Check, finding: ProbeResult, now: BootTime) -> bool {
+    /// Records a probe that finished at this age. Returns true if the health changed.
+    pub fn observe(&mut self, check: &Check, finding: ProbeResult, age: Duration) -> bool {
         let before = self.health;
         if finding.passed {
             self.failures = 0;
             self.health = Health::Healthy;
             self.was_healthy = true;
         } else {
-            self.failures = self.failures.saturating_add(u32::from(!self.in_start_period(check, now)));
+            self.failures = self.failures.saturating_add(u32::from(!self.in_start_period(check, age)));
             self.output = finding.output;
             if self.failures >= check.retries && before != Health::Unhealthy {
                 self.health = Health::Unhealthy;
-                self.unhealthy_after = Some(now.since(self.started));
+                self.unhealthy_after = Some(age);
             }
         }
         before != self.health
@@ -174,19 +166,19 @@ impl Verdict {
     }
 
     /// Records that a program that is expected to open a port has not done so yet.
-    pub fn observe_no_port(&mut self, now: BootTime) {
-        self.without_port = now.since(self.started);
+    pub fn observe_no_port(&mut self, age: Duration) {
+        self.without_port = age;
     }
 
     /// Whether the container is unhealthy, and gets no more time.
-    pub fn is_final(&self, check: &Check, allowance: StartAllowance, now: BootTime) -> bool {
+    pub fn is_final(&self, check: &Check, allowance: StartAllowance, age: Duration) -> bool {
         let scheduled = check.start_period.saturating_add(check.interval.saturating_mul(check.retries));
         let limit = allowance.duration(self.unhealthy_after.unwrap_or(scheduled), self.without_port);
-        self.health == Health::Unhealthy && (self.was_healthy || now.since(self.started) >= limit)
+        self.health == Health::Unhealthy && (self.was_healthy || age >= limit)
     }
 
-    fn in_start_period(&self, check: &Check, now: BootTime) -> bool {
-        self.health == Health::Starting && now.since(self.started) < check.start_period
+    fn in_start_period(&self, check: &Check, age: Duration) -> bool {
+        self.health == Health::Starting && age < check.start_period
     }
 }
 

@@ -1,3 +1,5 @@
+use std::time::{Duration, Instant};
+
 use roster_model::{
     cause::{Cause, Never, StopReason, Unmet},
     id::Slot,

@@ -98,7 +98,7 @@ macro_rules! scenarios {
         $(
             #[test]
             fn $name() {
-                let text = include_str!(concat!("../scenarios/", stringify!($name), ".txt"));
+                let text = include_str!(concat!("scenarios/", stringify!($name), ".txt"));
                 insta::with_settings!({ omit_expression => true, prepend_module_to_snapshot => false }, {
                     insta::assert_snapshot!(stringify!($name), play(text));
                 });

@@ -1,0 +1,215 @@
+//! The course of one container's healthcheck: when the next probe is due, how long it may take, and what follows from
+//! its result.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use roster_model::{
+    assignment::Assignment,
+    task::{Health, Impairment},
+};
+
+use super::{
+    allowance::StartAllowance,
+    listener::expected_ports,
+    verdict::{Check, Probe, ProbeResult, Verdict},
+};
+
+/// An impaired container's probe gets ten times its timeout, but at most this much more.
+const MAX_TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
+/// Most programs fail their first probes, so a failure that does not count is shown only from this age on.
+const EARLY_FAILURE_AGE: Duration = Duration::from_secs(2);
+
+/// What a container's assignment and image say about it.
+#[derive(Clone, Debug)]
+pub struct Expectations {
+    /// See [`expected_ports`].
+    pub ports: BTreeSet<u16>,
+    /// Its sockets can be read, and are not those of other containers.
+    pub has_own_sockets: bool,
+    /// It may be a server, whose start is not over before it listens.
+    pub expects_port: bool,
+    /// The leader may decide when it is replaced.
+    pub can_wait_for_leader: bool,
+}
+
+impl Expectations {
+    /// `image_ports`: those of its image's `EXPOSE`.
+    pub fn new(assignment: &Assignment, image_ports: &BTreeSet<u16>, check: &Check) -> Self {
+        let ports = expected_ports(assignment, image_ports);
+        let has_own_sockets = assignment.listen_ports.is_some();
+        let is_server = !ports.is_empty()
+            || assignment.detects_route_port
+            || assignment.awaited_listeners.as_ref().is_some_and(|awaited| awaited.any)
+            || has_own_sockets && matches!(check.probe, Probe::Network(_));
+        Self {
+            ports,
+            has_own_sockets,
+            // A worker's new version may migrate too.
+            expects_port: is_server || assignment.update_retries.is_some(),
+            can_wait_for_leader: assignment.spec.plain.is_none(),
+        }
+    }
+}
+
+/// A container's health changed, or its probes began to fail or to pass again.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Change {
+    pub health: Health,
+    /// The container is unhealthy, and gets no more time.
+    pub is_final: bool,
+    /// Set for an unhealthy container that has been healthy.
+    pub impairment: Option<Impairment>,
+    /// When the first probe began that led to this result.
+    pub since: Duration,
+    /// When the last probe ended.
+    pub age: Duration,
+    /// Whether the last probe passed.
+    pub passed: bool,
+    /// Consecutive failures. `output` is that of the last failed probe.
+    pub failures: u32,
+    pub output: String,
+}
+
+#[derive(Clone, Debug)]
+pub struct Monitor {
+    check: Check,
+    expectations: Expectations,
+    allowance: StartAllowance,
+    verdict: Verdict,
+    since: Duration,
+    impairment: Option<Impairment>,
+    last_change: Option<Change>,
+    has_shown_early_failure: bool,
+}
+
+impl Monitor {
+    /// `health` is known from earlier probes, or else `Starting`.
+    pub fn new(check: Check, expectations: Expectations, allowance: StartAllowance, health: Health) -> Self {
+        Self {
+            check,
+            expectations,
+            allowance,
+            verdict: Verdict::new(health),
+            since: Duration::ZERO,
+            impairment: None,
+            last_change: None,
+            has_shown_early_failure: false,
+        }
+    }
+
+    pub fn check(&self) -> &Check {
+        &self.check
+    }
+
+    pub fn expectations(&self) -> &Expectations {
+        &self.expectations
+    }
+
+    /// Whether it gets additional probes, whose failures do not count.
+    pub fn is_starting(&self) -> bool {
+        self.verdict.health() == Health::Starting
+    }
+
+    /// The time from the end of the last probe, or from the container's start, to the next probe.
+    pub fn pause(&self, age: Duration) -> Duration {
+        match self.impairment {
+            Some(Impairment::Timeout) => Duration::ZERO,
+            _ => self.verdict.pause(&self.check, age),
+        }
+    }
+
+    /// How long the next probe may take. An impaired container gets longer, which tells overload from a hang.
+    pub fn timeout(&self) -> Duration {
+        let timeout = self.check.timeout;
+        match self.impairment {
+            Some(_) => timeout.saturating_add(timeout.saturating_mul(9).min(MAX_TIMEOUT_EXTENSION)),
+            None => timeout,
+        }
+    }
+
+    /// Shows one failure of an additional probe, because a probe that cannot run would be unexplained for an interval.
+    pub fn observe_early_failure(&mut self, output: String, age: Duration) -> Option<Change> {
+        if self.has_shown_early_failure || self.last_change.is_some() || age < EARLY_FAILURE_AGE {
+            return None;
+        }
+        self.has_shown_early_failure = true;
+        Some(Change {
+            health: Health::Starting,
+            is_final: false,
+            impairment: None,
+            since: age,
+            age,
+            passed: false,
+            failures: 0,
+            output,
+        })
+    }
+
+    /// Records a probe that ended at `age`. Returns the first result, and each change. After a failure, `bound` has the
+    /// container's TCP ports, if it has its own sockets.
+    pub fn observe(
+        &mut self,
+        result: ProbeResult,
+        took: Duration,
+        bound: &BTreeSet<u16>,
+        age: Duration,
+    ) -> Option<Change> {
+        let (result, mut failure) = self.classify(result, took);
+        if !result.passed && bound.is_empty() {
+            if self.expectations.expects_port {
+                self.verdict.observe_no_port(age);
+            }
+            if self.expectations.has_own_sockets && failure == Some(Impairment::Errors) {
+                failure = Some(Impairment::Unresponsive);
+            }
+        }
+        // In a series of failures, keep the time of the first.
+        if result.passed || self.verdict.failures() == 0 {
+            self.since = age.saturating_sub(took);
+        }
+        let passed = result.passed;
+        self.verdict.observe(&self.check, result, age);
+        let is_final = self.verdict.is_final(&self.check, self.allowance, age);
+        let is_impaired = is_final && self.verdict.was_healthy() && self.expectations.can_wait_for_leader;
+        self.impairment = failure.filter(|_| is_impaired);
+        let change = Change {
+            health: self.verdict.health(),
+            is_final,
+            impairment: self.impairment,
+            since: self.since,
+            age,
+            passed,
+            failures: self.verdict.failures(),
+            output: self.verdict.output().to_owned(),
+        };
+        if self.last_change.as_ref().is_some_and(|last| last.has_same_result(&change)) {
+            return None;
+        }
+        self.last_change = Some(change.clone());
+        Some(change)
+    }
+
+    /// The result that counts, and how the probe has failed.
+    fn classify(&self, result: ProbeResult, took: Duration) -> (ProbeResult, Option<Impairment>) {
+        let is_impaired = self.impairment.is_some();
+        match result.passed {
+            true if is_impaired && took > self.check.timeout => {
+                let output = format!("it passed after {took:.1?}, but its timeout is {:?}", self.check.timeout);
+                (ProbeResult { passed: false, output }, Some(Impairment::Slow))
+            }
+            true => (result, None),
+            false if took < self.timeout() => (result, Some(Impairment::Errors)),
+            false if is_impaired => (result, Some(Impairment::Unresponsive)),
+            false => (result, Some(Impairment::Timeout)),
+        }
+    }
+}
+
+impl Change {
+    fn has_same_result(&self, other: &Self) -> bool {
+        self.health == other.health
+            && self.passed == other.passed
+            && self.is_final == other.is_final
+            && self.impairment == other.impairment
+    }
+}
