@@ -13,6 +13,7 @@ mod redeploy;
 mod sandbox;
 mod slow_registry;
 mod slow_requests;
+mod stack;
 mod systems;
 mod updates;
 

@@ -2,8 +2,6 @@
 //! that refuses every update would do best.
 
 mod cases;
-mod manifest;
-mod stack;
 
 use std::{
     collections::BTreeMap,
@@ -15,13 +13,11 @@ use std::{
 use roster_tests::{clients::get, drive::Output};
 use serde::{Deserialize, Serialize};
 
-use self::{
-    cases::{SecondCommand, UPDATES, Update},
-    stack::Stack,
-};
+use self::cases::{SecondCommand, UPDATES, Update};
 use super::{
     deployment::FIRST_PORT,
     sandbox::{ADDRESS, Result},
+    stack::{Stack, manifest},
     systems::{System, command},
     updates::{BEFORE_UPDATE, UPDATE_INTERVAL, check_responses},
 };

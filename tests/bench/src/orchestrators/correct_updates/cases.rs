@@ -2,8 +2,10 @@
 
 use std::mem;
 
-use super::stack::{SERVER, Service, Stack};
-use crate::orchestrators::updates::CONTAINER_PORT;
+use crate::orchestrators::{
+    stack::{SERVER, Service, Stack},
+    updates::CONTAINER_PORT,
+};
 
 const PROBE: Option<(u16, &str)> = Some((CONTAINER_PORT, "/"));
 const DATABASE_LOG: &str = "http://db:8088/data/log";

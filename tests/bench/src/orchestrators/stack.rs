@@ -1,13 +1,15 @@
 //! A stack of several services, and its Compose file.
 
+pub(super) mod manifest;
+
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::orchestrators::{sandbox::IMAGE, updates::CONTAINER_PORT};
+use super::{sandbox::IMAGE, updates::CONTAINER_PORT};
 
-pub(super) const SERVER: &str = include_str!("server.sh");
-pub(super) const DATA_DIRECTORY: &str = "/www/data";
+pub(super) const SERVER: &str = include_str!("stack/server.sh");
+const DATA_DIRECTORY: &str = "/www/data";
 
 #[derive(Debug)]
 pub(super) struct Stack {
