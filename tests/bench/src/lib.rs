@@ -11,6 +11,7 @@ pub mod accuracy;
 pub mod agents;
 pub mod bare;
 pub mod churn;
+pub mod client;
 pub mod cluster_size;
 pub mod clusters;
 pub mod crash_loop;

@@ -15,8 +15,11 @@ mod slow_registry;
 mod slow_requests;
 mod stack;
 mod systems;
+mod terminal;
+mod timing;
 mod updates;
 
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use observer::Samples;
 pub use observer::Workload;
 pub use systems::System;
@@ -46,7 +49,7 @@ pub fn measure(
         let observed = sandbox::run(&system.software()?, &options).and_then(|json| {
             Ok(match bench {
                 "mistakes" => mistakes::rows(&serde_json::from_str::<Vec<_>>(&json)?),
-                "correct-updates" => correct_updates::rows(&serde_json::from_str::<Vec<_>>(&json)?),
+                "correct-updates" => correct_updates::rows(&serde_json::from_str(&json)?),
                 "redeploy" => {
                     let (updates, stops) = serde_json::from_str(&json)?;
                     [redeploy::rows(updates), slow_requests::rows(stops)].concat()
@@ -77,6 +80,9 @@ pub fn measure(
 pub fn observe(bench: &str, system: System, workload: Workload) -> sandbox::Result<()> {
     sandbox::enter()?;
     eprintln!("bench: {}: {}", system.name(), system.start()?);
+    // The clients of services that do not respond keep thousands of connections open.
+    let (_, open_files) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(Resource::RLIMIT_NOFILE, open_files, open_files)?;
     let json = match bench {
         "mistakes" => serde_json::to_string(&mistakes::measure(system)?),
         "correct-updates" => serde_json::to_string(&correct_updates::measure(system)?),

@@ -3,40 +3,44 @@
 
 mod cases;
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    thread::{self, sleep},
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, fs, slice, thread::sleep, time::Duration};
 
-use roster_tests::{clients::get, drive::Output};
 use serde::{Deserialize, Serialize};
 
 use self::cases::{SecondCommand, UPDATES, Update};
 use super::{
     deployment::FIRST_PORT,
-    sandbox::{ADDRESS, Result},
-    stack::{Stack, manifest},
-    systems::{System, command},
-    updates::{BEFORE_UPDATE, UPDATE_INTERVAL, check_responses},
+    sandbox::Result,
+    stack::{Stack, TIMEOUT},
+    systems::System,
+    terminal::{self, Exit},
+    timing::{self, Timing},
+    updates::{BEFORE_UPDATE, check_responses, concurrently, poll, start_client},
 };
-use crate::report::{Aim, Row};
+use crate::{
+    client::Client,
+    report::{Aim, Row},
+};
 
-/// The slowest update starts three replicas in turn, for 45 s each.
-const TIMEOUT: Duration = Duration::from_secs(240);
 /// How long the load balancer may lag behind a successful `rctl apply`.
 const ROUTING_DELAY: Duration = Duration::from_secs(10);
 /// The result is checked again after this time, in case the system undoes the update.
 const STABLE_PERIOD: Duration = Duration::from_secs(40);
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// From best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum Outcome {
+enum Outcome {
     OneApply,
     SecondCommand,
     Failed,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Results {
+    /// For each update, the worst outcome among its numbers of replicas.
+    outcomes: Vec<Outcome>,
+    /// For each update and number of replicas.
+    timings: Vec<Timing>,
 }
 
 struct Case {
@@ -48,8 +52,7 @@ struct Case {
     transcript: String,
 }
 
-/// For each update, the worst outcome among its numbers of replicas.
-pub(super) fn measure(system: System) -> Result<Vec<Outcome>> {
+pub(super) fn measure(system: System) -> Result<Results> {
     let mut cases = Vec::new();
     for update in &UPDATES {
         for &replicas in update.replicas {
@@ -59,56 +62,47 @@ pub(super) fn measure(system: System) -> Result<Vec<Outcome>> {
     }
     concurrently(&mut cases, Case::deploy)?;
     sleep(BEFORE_UPDATE);
-    let mut outcomes = concurrently(&mut cases, Case::judge_update)?.into_iter();
-    Ok(UPDATES.iter().filter_map(|update| outcomes.by_ref().take(update.replicas.len()).max()).collect())
-}
-
-fn concurrently<T: Send>(cases: &mut [Case], step: fn(&mut Case) -> Result<T>) -> Result<Vec<T>> {
-    thread::scope(|scope| {
-        let mut threads = Vec::new();
-        for case in cases {
-            threads.push(scope.spawn(move || {
-                step(case).map_err(|error| format!("{}: {error}\n{}", case.update.name, case.transcript))
-            }));
-            sleep(UPDATE_INTERVAL);
-        }
-        threads.into_iter().map(|thread| Ok(thread.join().expect("a case does not panic")?)).collect()
-    })
+    let (outcomes, timings): (Vec<_>, _) = concurrently(&mut cases, Case::measure_update)?.into_iter().unzip();
+    let mut outcomes = outcomes.into_iter();
+    let outcomes = UPDATES.iter().filter_map(|update| outcomes.by_ref().take(update.replicas.len()).max()).collect();
+    Ok(Results { outcomes, timings })
 }
 
 impl Case {
     fn deploy(&mut self) -> Result<()> {
         (self.update.prepare)(&mut self.stack);
-        if self.apply()? != 0 {
-            return Err("cannot deploy the first version".into());
-        }
-        poll(TIMEOUT, || Ok(get(ADDRESS, self.stack.id, "/cgi-bin/status").map(drop)?))?;
-        self.transcript.clear();
-        Ok(())
+        self.stack.deploy(self.system).map_err(|error| format!("{}: {error}", self.update.name).into())
     }
 
-    fn judge_update(&mut self) -> Result<Outcome> {
+    fn measure_update(&mut self) -> Result<(Outcome, Timing)> {
         (self.update.edit)(&mut self.stack);
-        let began = Instant::now();
-        let code = self.apply()?;
-        let (system, name, seconds) = (self.system.name(), self.update.name, began.elapsed().as_secs());
-        let summary = format!("bench: {system}: {name} with {}: exit code {code} after {seconds} s", self.replicas);
-        let Err(mut error) = self.verify(code) else {
-            eprintln!("{summary}, converges");
-            return Ok(Outcome::OneApply);
+        let client = self.keeps_port().then(|| start_client(self.stack.id, Vec::new()));
+        let exit = self.stack.apply(self.system, &mut self.transcript)?;
+        let (outcome, text) = self.judge(exit)?;
+        let timing = Timing { availability: client.map(Client::finish), apply: Some(exit) };
+        eprintln!("bench: {}: {} with {}: {timing}; {text}", self.system.name(), self.update.name, self.replicas);
+        Ok((outcome, timing))
+    }
+
+    /// Whether the new version serves at the published port of the first.
+    fn keeps_port(&self) -> bool {
+        let mut ports = self.stack.services.values().flat_map(|service| &service.ports);
+        !self.update.responses.is_empty() && ports.any(|(published, _)| *published == self.stack.id)
+    }
+
+    /// Returns the outcome and its description.
+    fn judge(&mut self, exit: Exit) -> Result<(Outcome, String)> {
+        let Err(mut error) = self.verify(exit) else {
+            return Ok((Outcome::OneApply, "converges".to_owned()));
         };
         if let Some(line) = self.printed_second_command() {
-            let code = self.run(&line)?;
-            match self.verify(code) {
-                Ok(()) => {
-                    eprintln!("{summary}, converges after `{line}`");
-                    return Ok(Outcome::SecondCommand);
-                }
+            let exit = terminal::run(slice::from_ref(&line), &self.stack.name(), TIMEOUT, &mut self.transcript)?;
+            match self.verify(exit) {
+                Ok(()) => return Ok((Outcome::SecondCommand, format!("converges after `{line}`"))),
                 Err(second) => error = second,
             }
         }
-        eprintln!("{summary}, does not converge: {error}\n{}", self.transcript);
-        Ok(Outcome::Failed)
+        Ok((Outcome::Failed, format!("does not converge: {error}\n{}", terminal::last_lines(&self.transcript))))
     }
 
     fn printed_second_command(&self) -> Option<String> {
@@ -116,38 +110,14 @@ impl Case {
             SecondCommand::Force => "rctl apply --force".to_owned(),
             SecondCommand::RestartMigration => format!("rctl restart {}/migrate", self.stack.name()),
         };
-        self.transcript.contains(&format!("`{line}`")).then_some(line)
+        // On a terminal, rctl wraps its messages.
+        let words: Vec<&str> = self.transcript.split_whitespace().collect();
+        words.join(" ").contains(&format!("`{line}`")).then_some(line)
     }
 
-    /// Writes the project, applies it, waits for the rollout, and returns the exit code.
-    fn apply(&mut self) -> Result<i32> {
-        let name = self.stack.name();
-        fs::create_dir_all(format!("{name}/src"))?;
-        if self.system == System::Kubernetes {
-            fs::write(format!("{name}/objects.json"), manifest::objects(&self.stack).to_string())?;
-            return match self.run(&format!("kubectl apply --validate=false --prune -l stack={name} -f objects.json"))? {
-                0 => self.run(&format!("kubectl rollout status deployment,daemonset,statefulset -l stack={name}")),
-                code => Ok(code),
-            };
-        }
-        if let Some(code) = self.stack.code {
-            fs::write(format!("{name}/src/main"), code)?;
-        }
-        fs::write(format!("{name}/compose.yaml"), format!("{:#}", self.stack.compose_file()))?;
-        self.run("rctl apply --prune")
-    }
-
-    /// Runs a command in the project directory, and returns its exit code.
-    fn run(&mut self, line: &str) -> Result<i32> {
-        let line = format!("{line} --timeout={}s", TIMEOUT.as_secs());
-        let Output { code, stdout, stderr } = command(&line).current_dir(self.stack.name()).output()?.into();
-        self.transcript += &format!("$ {line}\n{stdout}{stderr}");
-        Ok(code)
-    }
-
-    fn verify(&self, code: i32) -> Result<()> {
-        if code != 0 {
-            return Err(format!("the last command exited with {code}").into());
+    fn verify(&self, exit: Exit) -> Result<()> {
+        if !exit.is_success() {
+            return Err(format!("the last command: {exit}").into());
         }
         // Without a readiness probe, a rollout in Kubernetes ends before the programs listen.
         poll(if self.system == System::Kubernetes { TIMEOUT } else { ROUTING_DELAY }, || self.check())?;
@@ -193,24 +163,15 @@ fn running_markers(stack: &str) -> Result<Vec<String>> {
     Ok(markers.into_values().collect())
 }
 
-/// Returns the last error if `check` does not succeed in time.
-fn poll(timeout: Duration, check: impl Fn() -> Result<()>) -> Result<()> {
-    let began = Instant::now();
-    loop {
-        match check() {
-            Err(_) if began.elapsed() < timeout => sleep(POLL_INTERVAL),
-            result => return result,
-        }
-    }
-}
-
-pub(super) fn rows(outcomes: &[Outcome]) -> Vec<Row> {
+pub(super) fn rows(Results { outcomes, timings }: &Results) -> Vec<Row> {
     let row = |metric, counted: Outcome, aim| {
         let count = outcomes.iter().filter(|outcome| **outcome == counted).count();
         Row::new("correct-updates", metric, (count as f64, ""), None, aim).samples(outcomes.len())
     };
-    vec![
+    let mut rows = vec![
         row("do not converge", Outcome::Failed, Aim::AtMost(0.0)),
         row("need a second command, which apply prints", Outcome::SecondCommand, Aim::Stated),
-    ]
+    ];
+    rows.extend(timing::rows("correct-updates", timings));
+    rows
 }

@@ -3,9 +3,8 @@
 use std::{
     fs,
     io::{self, ErrorKind},
-    process::Child,
-    thread::{self, sleep},
-    time::{Duration, Instant},
+    thread::sleep,
+    time::Duration,
 };
 
 use serde::{Deserialize, Serialize};
@@ -15,14 +14,15 @@ use super::{
     deployment::FIRST_PORT,
     observer::until,
     sandbox::Result,
-    systems::{self, System, command},
-    updates::{BEFORE_UPDATE, UPDATE_INTERVAL, check_responses},
+    systems::{self, System},
+    terminal::{self, Exit},
+    timing::{self, Timing},
+    updates::{BEFORE_UPDATE, check_responses, concurrently, start_client},
 };
 use crate::report::{Aim, Row};
 
 /// Longer than a healthcheck with the default settings takes to fail.
 const AFTER_UPDATE: Duration = Duration::from_secs(140);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REPLICAS: [usize; 2] = [1, 3];
 
 type Edit = fn(&mut Application);
@@ -75,11 +75,13 @@ const NEW: [Mistake; 10] = [
 pub(super) struct Outcome {
     replicas: usize,
     serves: bool,
-    /// The update reported success, but the port accepts no connections. Only Roster's update waits for a result.
+    /// The update reported success, but the port accepts no connections. Only Roster's update waits for the port.
     is_false_success: Option<bool>,
+    timing: Timing,
 }
 
 struct Case {
+    system: System,
     name: &'static str,
     application: Application,
     mistake: Edit,
@@ -101,58 +103,27 @@ pub(super) fn measure(system: System) -> Result<Vec<Outcome>> {
         for replicas in REPLICAS {
             let mut application = Application::new(FIRST_PORT + u16::try_from(cases.len())?, replicas);
             prepare(&mut application);
-            if !submit(system, &application, "--detach")?.wait()?.success() {
-                return Err(format!("cannot create {application:?}").into());
-            }
+            systems::run(&write_spec(system, &application, "--detach")?)?;
             let expected = if application.data.is_some() { "ok rows" } else { "ok" };
-            cases.push(Case { name, application, mistake, expected });
+            cases.push(Case { system, name, application, mistake, expected });
         }
     }
     for case in &cases {
         until(case.name, || Ok(case.request().is_ok()))?;
     }
     sleep(BEFORE_UPDATE);
-    let mut updates = Vec::new();
-    for Case { application, mistake, .. } in &mut cases {
-        application.set("V", "1");
-        mistake(application);
-        updates.push(update(system, application)?);
-        sleep(UPDATE_INTERVAL);
-    }
-    let end = Instant::now() + AFTER_UPDATE;
-    let codes = updates.iter_mut().map(|update| Ok(update.wait()?.code())).collect::<Result<Vec<_>>>()?;
-    sleep(end.saturating_duration_since(Instant::now()));
-    Ok(thread::scope(|scope| {
-        let judges: Vec<_> =
-            cases.iter().zip(codes).map(|(case, code)| scope.spawn(move || case.judge(system, code))).collect();
-        judges.into_iter().map(|judge| judge.join().expect("a client does not panic")).collect()
-    }))
+    concurrently(&mut cases, Case::measure_update)
 }
 
-/// Returns once the system has accepted the update, because one that is lost would count as survived.
-fn update(system: System, application: &Application) -> Result<Child> {
-    let mut child = submit(system, application, &format!("--timeout={}s", AFTER_UPDATE.as_secs()))?;
-    let is_accepted = || systems::run(&format!("rctl history s{} 2", application.id)).is_ok();
-    loop {
-        match child.try_wait()? {
-            None if system != System::Kubernetes && is_accepted() => return Ok(child),
-            None => sleep(POLL_INTERVAL),
-            // Both systems refuse a renamed service, because the old one has its port.
-            Some(status) if status.code() != Some(1) || application.service != "web" => return Ok(child),
-            Some(_) => return Err(format!("cannot update {application:?}").into()),
-        }
-    }
-}
-
-/// `option` is for rctl.
-fn submit(system: System, application: &Application, option: &str) -> Result<Child> {
+/// Returns the command line that applies the file.
+fn write_spec(system: System, application: &Application, rctl_options: &str) -> Result<String> {
     let (line, spec) = match system {
         System::Kubernetes => ("kubectl apply --validate=false -f".to_owned(), application.kubernetes_objects()),
-        _ => (format!("rctl apply -q {option}"), application.compose_file()),
+        _ => (format!("rctl apply -q {rctl_options}"), application.compose_file()),
     };
     let file = format!("./{}.json", application.id);
     fs::write(&file, spec.to_string())?;
-    systems::spawn(command(&format!("{line} {file}")))
+    Ok(format!("{line} {file}"))
 }
 
 impl Case {
@@ -160,13 +131,41 @@ impl Case {
         check_responses(self.application.id, &[self.expected])
     }
 
-    fn judge(&self, system: System, code: Option<i32>) -> Outcome {
-        let (result, replicas) = (self.request(), self.application.replicas);
+    fn measure_update(&mut self) -> Result<Outcome> {
+        self.application.set("V", "1");
+        (self.mistake)(&mut self.application);
+        let client = start_client(self.application.id, vec![self.expected]);
+        let exit = self.apply()?;
+        sleep(AFTER_UPDATE.saturating_sub(exit.elapsed));
+        let result = self.request();
+        let timing = Timing { availability: Some(client.finish()), apply: Some(exit) };
+        let replicas = self.application.replicas;
         let text = result.as_ref().map_or_else(ToString::to_string, |()| "serves".to_owned());
-        eprintln!("bench: {}: {} with {replicas}: exit code {code:?}, {text}", system.name(), self.name);
+        eprintln!("bench: {}: {} with {replicas}: {timing}; {text}", self.system.name(), self.name);
         let is_closed = result.as_ref().is_err_and(|error| error.kind() != ErrorKind::Other);
-        let is_false_success = (system != System::Kubernetes).then_some(is_closed && code == Some(0));
-        Outcome { replicas, serves: result.is_ok(), is_false_success }
+        let is_false_success = (self.system != System::Kubernetes).then_some(is_closed && exit.is_success());
+        Ok(Outcome { replicas, serves: result.is_ok(), is_false_success, timing })
+    }
+
+    /// Fails if the system has not accepted the update, because one that is lost would count as survived.
+    fn apply(&self) -> Result<Exit> {
+        let Application { id, service, .. } = self.application;
+        let mut lines = vec![write_spec(self.system, &self.application, "")?];
+        if self.system == System::Kubernetes {
+            lines.push(format!("kubectl rollout status deployment/s{id}-{service}"));
+        }
+        let mut transcript = String::new();
+        let exit = terminal::run(&lines, ".", AFTER_UPDATE, &mut transcript)?;
+        let is_accepted = match (self.system, exit.code) {
+            (System::Kubernetes, code) => code != Some(1),
+            (_, None | Some(1)) => systems::run(&format!("rctl history s{id} 2")).is_ok(),
+            _ => true,
+        };
+        // Both systems refuse a renamed service, because the old one has its port.
+        if !is_accepted && service == "web" {
+            return Err(format!("{}: cannot update: {exit}\n{transcript}", self.name).into());
+        }
+        Ok(exit)
     }
 }
 
@@ -192,5 +191,7 @@ pub(super) fn rows(outcomes: &[Outcome]) -> Vec<Row> {
         );
         add("closed ports after exit code 0", outcomes.iter().filter_map(|it| it.is_false_success).collect(), aims[1]);
     }
+    let timings: Vec<Timing> = outcomes.iter().map(|outcome| outcome.timing).collect();
+    rows.extend(timing::rows("mistakes", &timings));
     rows
 }

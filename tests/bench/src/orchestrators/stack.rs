@@ -1,11 +1,13 @@
 //! A stack of several services, and its Compose file.
 
-pub(super) mod manifest;
+mod apply;
+mod manifest;
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+pub(super) use self::apply::TIMEOUT;
 use super::{sandbox::IMAGE, updates::CONTAINER_PORT};
 
 pub(super) const SERVER: &str = include_str!("stack/server.sh");
@@ -88,14 +90,14 @@ impl Stack {
         format!("{}/{service}:{version}", self.name())
     }
 
-    pub(super) fn environment(&self, name: &str) -> BTreeMap<&'static str, String> {
+    fn environment(&self, name: &str) -> BTreeMap<&'static str, String> {
         let Service { version, environment, .. } = &self.services[name];
         let mut all = BTreeMap::from([("VERSION", version.to_string()), ("REPLICA_OF", self.marker(name, *version))]);
         all.extend(environment.iter().map(|(name, value)| (*name, (*value).to_owned())));
         all
     }
 
-    pub(super) fn compose_file(&self) -> Value {
+    fn compose_file(&self) -> Value {
         let mut file = json!({"name": self.name(), "x-send": true});
         for (name, service) in &self.services {
             let mut keys = self.compose_service(name, service);

@@ -15,7 +15,7 @@ use crate::orchestrators::{
 const HOSTNAMES: [&str; 4] = ["web", "api", "db", "pg"];
 
 /// Every object has the label `stack`.
-pub(in crate::orchestrators) fn objects(stack: &Stack) -> Value {
+pub(super) fn objects(stack: &Stack) -> Value {
     let mut items = Vec::from_iter(stack.code.map(|code| config_map(&config_map_name(code), "main", code)));
     for (name, service) in stack.services.iter().filter(|(_, service)| service.sidecar_of.is_none()) {
         let app = format!("{}-{name}", stack.name());

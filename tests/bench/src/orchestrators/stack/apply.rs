@@ -1,0 +1,52 @@
+//! Applies a stack with the system's command line tool, and waits for the rollout.
+
+use std::{fs, time::Duration};
+
+use super::{Stack, manifest};
+use crate::orchestrators::{
+    sandbox::Result,
+    systems::System,
+    terminal::{self, Exit},
+    updates::{check_responses, poll},
+};
+
+/// The slowest update starts three replicas in turn, for 60 s each.
+pub(in crate::orchestrators) const TIMEOUT: Duration = Duration::from_secs(240);
+
+impl Stack {
+    /// Applies the first version, and waits until it serves.
+    pub(in crate::orchestrators) fn deploy(&self, system: System) -> Result<()> {
+        let mut transcript = String::new();
+        // With a timeout, rctl keeps waiting if replicas fail until their dependencies run.
+        let exit = self.apply_with(system, &format!("--timeout={}s", TIMEOUT.as_secs()), &mut transcript)?;
+        if !exit.is_success() {
+            return Err(format!("cannot deploy {}: {exit}\n{}", self.name(), terminal::last_lines(&transcript)).into());
+        }
+        poll(TIMEOUT, || Ok(check_responses(self.id, &[])?))
+            .map_err(|error| format!("{} does not serve: {error}", self.name()).into())
+    }
+
+    /// Applies an update as a user at a terminal does, and appends the output to `transcript`.
+    pub(in crate::orchestrators) fn apply(&self, system: System, transcript: &mut String) -> Result<Exit> {
+        self.apply_with(system, "", transcript)
+    }
+
+    fn apply_with(&self, system: System, rctl_options: &str, transcript: &mut String) -> Result<Exit> {
+        let name = self.name();
+        fs::create_dir_all(format!("{name}/src"))?;
+        let lines = if system == System::Kubernetes {
+            fs::write(format!("{name}/objects.json"), manifest::objects(self).to_string())?;
+            vec![
+                format!("kubectl apply --validate=false --prune -l stack={name} -f objects.json"),
+                format!("kubectl rollout status deployment,daemonset,statefulset -l stack={name}"),
+            ]
+        } else {
+            if let Some(code) = self.code {
+                fs::write(format!("{name}/src/main"), code)?;
+            }
+            fs::write(format!("{name}/compose.yaml"), format!("{:#}", self.compose_file()))?;
+            vec![format!("rctl apply --prune {rctl_options}")]
+        };
+        terminal::run(&lines, &name, TIMEOUT, transcript)
+    }
+}
