@@ -17,16 +17,17 @@ use roster_tests::{
     lab::cluster::programs,
 };
 
-const BENCHES: [&str; 44] = [
+const BENCHES: [&str; 45] = [
     "apply",
     "network",
     "scale",
     "update",
     "mistakes",
     "correct-updates",
+    "health",
     "redeploy",
     "restart",
-    "health",
+    "healthcheck",
     "overload",
     "weight",
     "container",
@@ -88,7 +89,7 @@ struct Arguments {
     /// The size of the large service in `apply` and `weight`
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=200))]
     replicas: u16,
-    /// The peers in `apply`, `restart`, `weight`, `mistakes`, `correct-updates` and `redeploy`
+    /// The peers in `apply`, `restart`, `weight`, `mistakes`, `correct-updates`, `health` and `redeploy`
     #[arg(long, value_name = "PEER,...", value_enum, value_delimiter = ',', default_values_t = System::PEERS)]
     against: Vec<System>,
     /// Run as the observer in a sandbox
@@ -147,10 +148,10 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
                 rows
             }
             "update" => on_one_host(update, rounds(ROUNDS))?,
-            "mistakes" | "correct-updates" | "redeploy" => {
+            "mistakes" | "correct-updates" | "health" | "redeploy" => {
                 orchestrators::measure(name, peers, workload, &mut failures)?
             }
-            "health" => on_one_host(health, rounds(ROUNDS))?,
+            "healthcheck" => on_one_host(healthcheck, rounds(ROUNDS))?,
             "overload" => overload::measure(),
             "container" => runtimes::measure(!arguments.no_peers, rounds(runtimes::SERIES))?,
             "build" => images::build(dockerd(arguments)?.as_ref(), arguments.rounds.map(usize::from))?,
@@ -239,12 +240,12 @@ fn update(cluster: &Cluster, rounds: usize) -> Result<Vec<Row>, String> {
     ["start-first", "stop-first"].into_iter().map(row).collect()
 }
 
-fn health(cluster: &Cluster, rounds: usize) -> Result<Vec<Row>, String> {
+fn healthcheck(cluster: &Cluster, rounds: usize) -> Result<Vec<Row>, String> {
     let directory = tempfile::tempdir().map_err(|error| format!("a temporary directory: {error}"))?;
     let (running, answering) = roster::health(cluster, "770008", &directory.path().join("sick"), rounds)?;
     Ok(vec![
-        Row::new("health", "failing check to process, interval 1 s", (running, "s"), None, Aim::AtMost(1.2)),
+        Row::new("healthcheck", "failing check to process, interval 1 s", (running, "s"), None, Aim::AtMost(1.2)),
         // The port forwards to the replacement after its first check, one interval later.
-        Row::new("health", "the same until it answers", (answering, "s"), None, Aim::AtMost(2.2)),
+        Row::new("healthcheck", "the same until it answers", (answering, "s"), None, Aim::AtMost(2.2)),
     ])
 }

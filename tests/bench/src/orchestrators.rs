@@ -6,6 +6,7 @@
 mod application;
 mod correct_updates;
 mod deployment;
+mod health;
 mod kubernetes;
 mod mistakes;
 mod observer;
@@ -50,6 +51,7 @@ pub fn measure(
             Ok(match bench {
                 "mistakes" => mistakes::rows(&serde_json::from_str::<Vec<_>>(&json)?),
                 "correct-updates" => correct_updates::rows(&serde_json::from_str(&json)?),
+                "health" => health::rows(&serde_json::from_str::<Vec<_>>(&json)?),
                 "redeploy" => {
                     let (updates, stops) = serde_json::from_str(&json)?;
                     [redeploy::rows(updates), slow_requests::rows(stops)].concat()
@@ -86,6 +88,7 @@ pub fn observe(bench: &str, system: System, workload: Workload) -> sandbox::Resu
     let json = match bench {
         "mistakes" => serde_json::to_string(&mistakes::measure(system)?),
         "correct-updates" => serde_json::to_string(&correct_updates::measure(system)?),
+        "health" => serde_json::to_string(&health::measure(system)?),
         "redeploy" => serde_json::to_string(&(redeploy::measure(system)?, slow_requests::measure(system)?)),
         _ => serde_json::to_string(&observer::measure(system, workload)?),
     };

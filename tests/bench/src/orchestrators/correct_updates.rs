@@ -3,7 +3,7 @@
 
 mod cases;
 
-use std::{collections::BTreeMap, fs, slice, thread::sleep, time::Duration};
+use std::{slice, thread::sleep, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +11,7 @@ use self::cases::{SecondCommand, UPDATES, Update};
 use super::{
     deployment::FIRST_PORT,
     sandbox::Result,
-    stack::{Stack, TIMEOUT},
+    stack::{Stack, TIMEOUT, containers},
     systems::System,
     terminal::{self, Exit},
     timing::{self, Timing},
@@ -139,28 +139,12 @@ impl Case {
                 wanted.push(self.stack.marker(name, version));
             }
         }
-        let mut running = running_markers(&self.stack.name())?;
+        let containers = containers::running(&self.stack.name())?;
+        let mut running: Vec<String> = containers.into_iter().map(|container| container.marker).collect();
         running.sort();
         wanted.sort();
         if running == wanted { Ok(()) } else { Err(format!("{running:?} run instead of {wanted:?}").into()) }
     }
-}
-
-/// The [`Stack::marker`] of each of the stack's containers in the process list.
-fn running_markers(stack: &str) -> Result<Vec<String>> {
-    let mut markers = BTreeMap::new();
-    for entry in fs::read_dir("/proc")? {
-        let path = entry?.path();
-        // Not every entry is a process, and a process may have exited.
-        if let Ok(environment) = fs::read_to_string(path.join("environ"))
-            && let Some(marker) = environment.split('\0').find_map(|variable| variable.strip_prefix("REPLICA_OF="))
-            && marker.starts_with(stack)
-            && let Ok(namespace) = fs::read_link(path.join("ns/pid"))
-        {
-            markers.insert(namespace, marker.to_owned());
-        }
-    }
-    Ok(markers.into_values().collect())
 }
 
 pub(super) fn rows(Results { outcomes, timings }: &Results) -> Vec<Row> {

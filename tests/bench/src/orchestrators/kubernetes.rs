@@ -1,4 +1,4 @@
-//! The Kubernetes objects that `mistakes` and `correct-updates` both need.
+//! The Kubernetes objects that several benchmarks need.
 
 use serde_json::{Value, json};
 

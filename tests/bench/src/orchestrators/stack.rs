@@ -1,6 +1,8 @@
 //! A stack of several services, and its Compose file.
 
 mod apply;
+pub(super) mod containers;
+pub(super) mod healthcheck;
 mod manifest;
 
 use std::collections::BTreeMap;
@@ -8,6 +10,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 pub(super) use self::apply::TIMEOUT;
+use self::healthcheck::Healthcheck;
 use super::{sandbox::IMAGE, updates::CONTAINER_PORT};
 
 pub(super) const SERVER: &str = include_str!("stack/server.sh");
@@ -37,6 +40,12 @@ pub(super) struct Service {
     /// The port and path of a healthcheck in Roster, and of a readiness probe in Kubernetes.
     pub probe: Option<(u16, &'static str)>,
     pub start_period: Option<&'static str>,
+    /// In place of `probe`, if Kubernetes is to restart replicas too.
+    pub healthcheck: Option<Healthcheck>,
+    /// Compose's restart policy. Kubernetes always restarts.
+    pub restart: Option<&'static str>,
+    /// Its replica must stop before the next starts, which is Roster's default.
+    pub is_exclusive: bool,
     pub volume: Option<&'static str>,
     /// It waits until these are healthy, if they have a probe.
     pub dependencies: Vec<&'static str>,
@@ -141,6 +150,12 @@ impl Stack {
         }
         if let Some(period) = service.start_period {
             keys["healthcheck"]["start_period"] = json!(period);
+        }
+        if let Some(healthcheck) = service.healthcheck {
+            keys["healthcheck"] = healthcheck.compose_keys();
+        }
+        if let Some(policy) = service.restart {
+            keys["restart"] = json!(policy);
         }
         for dependency in &service.dependencies {
             let condition =

@@ -50,8 +50,10 @@ fn workload(name: &str, service: &Service, pod: &Value) -> Value {
             object["kind"] = json!("StatefulSet");
             object["spec"]["updateStrategy"]["rollingUpdate"]["partition"] = json!(replicas - 1);
         }
-        // The default strategy would give the volume two writers.
-        Some(_) if service.volume.is_some() => object["spec"]["strategy"]["type"] = json!("Recreate"),
+        // The default strategy would run two replicas, and give a volume two writers.
+        Some(1) if service.volume.is_some() || service.is_exclusive => {
+            object["spec"]["strategy"]["type"] = json!("Recreate")
+        }
         Some(_) => {}
     }
     object
@@ -79,14 +81,18 @@ fn pod(stack: &Stack, name: &str, service: &Service) -> Value {
 }
 
 fn container(stack: &Stack, name: &str, mounts: &[Value]) -> Value {
-    let Service { command, probe, .. } = &stack.services[name];
+    let Service { command, probe, healthcheck, .. } = &stack.services[name];
     let environment = stack.environment(name).into_iter().map(|(name, value)| json!({"name": name, "value": value}));
     let probe = probe
         .map(|(port, path)| json!({"httpGet": {"port": port, "path": path}, "periodSeconds": 5, "timeoutSeconds": 4}));
-    json!({
+    let mut container = json!({
         "name": name, "image": IMAGE, "args": command, "env": environment.collect::<Vec<_>>(), "volumeMounts": mounts,
         "readinessProbe": probe,
-    })
+    });
+    if let Some(healthcheck) = healthcheck {
+        healthcheck.add_to_kubernetes_container(&mut container);
+    }
+    container
 }
 
 /// As with Kustomize, new content gets a new name, which replaces the pods.

@@ -1,6 +1,7 @@
 # shellcheck shell=sh
-# Every server of `correct-updates`. It exits unless it reaches the URL in NEEDS, runs STARTUP, and then listens.
-#   /cgi-bin/status        responds with VERSION, followed by the response of the URL in UPSTREAM
+# The server of a stack. It exits unless it reaches the URL in NEEDS, runs STARTUP, and then listens.
+#   /cgi-bin/status        responds with VERSION, followed by the response of the URL in UPSTREAM. It first runs
+#                          the commands in /tmp/fault
 #   /cgi-bin/append?WORD   appends to /data/log
 #   /PASSWORD              responds with "ok"
 trap 'exit 0' TERM
@@ -12,7 +13,9 @@ echo "$VERSION" > /www/index.html
 [ -z "$PASSWORD" ] || echo ok > "/www/$PASSWORD"
 cat > /www/cgi-bin/status << 'CGI'
 #!/bin/sh
-[ -z "$UPSTREAM" ] || response=$(timeout 3 wget -qO- "$UPSTREAM") || { printf 'HTTP/1.0 502 Error\r\n\r\n'; exit; }
+fail() { printf 'HTTP/1.0 %s Error\r\n\r\n' "$1"; exit; }
+[ ! -e /tmp/fault ] || . /tmp/fault
+[ -z "$UPSTREAM" ] || response=$(timeout 3 wget -qO- "$UPSTREAM") || fail 502
 printf 'Content-Type: text/plain\r\n\r\n'
 echo $VERSION $response
 CGI
