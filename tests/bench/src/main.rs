@@ -92,6 +92,9 @@ struct Arguments {
     /// The peers in `apply`, `restart`, `weight`, `mistakes`, `correct-updates`, `health` and `redeploy`
     #[arg(long, value_name = "PEER,...", value_enum, value_delimiter = ',', default_values_t = System::PEERS)]
     against: Vec<System>,
+    /// Measure this peer in place of Roster in those benchmarks; with --no-peers, it runs alone
+    #[arg(long, value_name = "PEER", value_enum)]
+    system: Option<System>,
     /// Run as the observer in a sandbox
     #[arg(long, hide = true)]
     observe: Option<System>,
@@ -130,9 +133,10 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
     let is_wanted = |name: &str| arguments.names.is_empty() || arguments.names.iter().any(|wanted| wanted == name);
     let mut failures = Vec::new();
     let peers = if arguments.no_peers { &[][..] } else { &arguments.against };
+    let subject = arguments.system.unwrap_or(System::Roster);
     if let Some(name) = orchestrators::BENCHES.into_iter().find(|name| is_wanted(name)) {
         eprintln!("bench: apply, restart and weight, with {} replicas", workload.replicas);
-        print(&orchestrators::measure(name, peers, workload, &mut failures)?, arguments.json);
+        print(&orchestrators::measure(name, subject, peers, workload, &mut failures)?, arguments.json);
     }
     let rounds = |all: usize| all.min(workload.rounds.into());
     let full = clusters::Effort::full(!arguments.no_peers);
@@ -149,7 +153,7 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             }
             "update" => on_one_host(update, rounds(ROUNDS))?,
             "mistakes" | "correct-updates" | "health" | "redeploy" => {
-                orchestrators::measure(name, peers, workload, &mut failures)?
+                orchestrators::measure(name, subject, peers, workload, &mut failures)?
             }
             "healthcheck" => on_one_host(healthcheck, rounds(ROUNDS))?,
             "overload" => overload::measure(),

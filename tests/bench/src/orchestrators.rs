@@ -33,9 +33,10 @@ use crate::{
 /// These benchmarks share one run.
 pub const BENCHES: [&str; 3] = ["apply", "restart", "weight"];
 
-/// The rows of Roster next to each of `peers`. A peer that fails is added to `failures`, and the others still run.
+/// The rows of `subject` next to each of `peers`. A peer that fails is added to `failures`, and the others still run.
 pub fn measure(
     bench: &str,
+    subject: System,
     peers: &[System],
     workload: Workload,
     failures: &mut Vec<String>,
@@ -64,9 +65,11 @@ pub fn measure(
     let mut drains = Vec::new();
     if bench == "redeploy" {
         slow_requests::check_installed().map_err(|error| error.to_string())?;
-        drains = slow_requests::measure_drains().map_err(|error| error.to_string())?;
+        if subject == System::Roster {
+            drains = slow_requests::measure_drains().map_err(|error| error.to_string())?;
+        }
     }
-    let ours = [run(System::Roster)?, slow_requests::rows(drains)].concat();
+    let ours = [run(subject)?, slow_requests::rows(drains)].concat();
     let mut theirs = Vec::new();
     for peer in peers.iter().filter(|peer| BENCHES.contains(&bench) || peer.has_port()) {
         match peer.software().map(|_| run(*peer)) {
