@@ -46,7 +46,7 @@ mod watch;
 use std::{collections::BTreeSet, future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use roster_controller_core::{
-    protocol::{CONVERGENCE, FALLBACK, MISSED_TAGS, SAFE_UPDATES, STACK_CONFLICTS},
+    protocol::{CONVERGENCE, FALLBACK, HEALTH_REPAIRS, MISSED_TAGS, SAFE_UPDATES, STACK_CONFLICTS},
     state::{
         ClusterState, MAX_NODE_LABELS,
         command::{Command, Findings},
@@ -543,6 +543,7 @@ async fn refuse_missing_images(state: &ClusterState, broker: &Arc<Broker>, stack
 fn add_apply_rules(found: &mut Findings, state: &ClusterState, is_rollback: bool) {
     found.supports_fallback = state.controllers_support(FALLBACK);
     found.supports_convergence = state.controllers_support(CONVERGENCE);
+    found.supports_health_repairs = state.controllers_support(HEALTH_REPAIRS);
     found.is_rollback = found.supports_fallback && is_rollback;
 }
 

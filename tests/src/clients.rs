@@ -11,6 +11,8 @@ use std::{
 use crate::{lab::cluster::TestCluster, netns::Netns, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Roster holds a connection for 30 s, and the kernel's next SYN follows a few seconds later.
+const HELD_CONNECTION_TIMEOUT: Duration = Duration::from_secs(40);
 /// Pause between a client's requests. It is not a wait for anything: without it, the client would take the daemons' CPU
 /// time.
 const PACE: Duration = Duration::from_millis(10);
@@ -21,16 +23,21 @@ pub type Ask<'a> = &'a (dyn Fn() -> io::Result<()> + Sync);
 
 /// Fetches a page over a new connection.
 pub fn get(address: Ipv4Addr, port: u16, path: &str) -> io::Result<String> {
-    fetch(address, port, &format!("GET {path} HTTP/1.0\r\n\r\n"))
+    fetch(address, port, &format!("GET {path} HTTP/1.0\r\n\r\n"), TIMEOUT)
+}
+
+/// Fetches the first page over a new connection, for which it waits as long as Roster holds one.
+pub fn get_patiently(address: Ipv4Addr, port: u16) -> io::Result<String> {
+    fetch(address, port, "GET / HTTP/1.0\r\n\r\n", HELD_CONNECTION_TIMEOUT)
 }
 
 /// Fetches a host name's first page from port 80, over a new connection.
 pub fn get_site(address: Ipv4Addr, host_name: &str) -> io::Result<String> {
-    fetch(address, 80, &format!("GET / HTTP/1.0\r\nHost: {host_name}\r\n\r\n"))
+    fetch(address, 80, &format!("GET / HTTP/1.0\r\nHost: {host_name}\r\n\r\n"), TIMEOUT)
 }
 
-fn fetch(address: Ipv4Addr, port: u16, request: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), TIMEOUT)?;
+fn fetch(address: Ipv4Addr, port: u16, request: &str, connect_timeout: Duration) -> io::Result<String> {
+    let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), connect_timeout)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(request.as_bytes())?;
     let mut answer = String::new();

@@ -177,6 +177,11 @@ impl Checks {
         }
     }
 
+    /// How long a container that is unhealthy now has been healthy, if at all.
+    pub fn healthy_before_failure(&self) -> Option<Duration> {
+        self.healthy_for.filter(|_| self.unhealthy.is_some() || self.impaired.is_some())
+    }
+
     pub fn unhealthy_cause(&self) -> Option<Cause> {
         match (&self.unhealthy, &self.impaired) {
             (Some(unhealthy), _) | (None, Some((_, unhealthy))) => Some(unhealthy.cause()),

@@ -12,12 +12,14 @@ use roster_model::{
     spec::{ExposedPort, Protocol, RestartCondition},
 };
 
-use super::allowance::StartAllowance;
+use super::allowance::{FIRST_EPHEMERAL_PORT, StartAllowance};
 
 /// Most programs listen within this time. Their start then takes one report instead of two.
 pub const REPORT_DELAY: Duration = Duration::from_millis(100);
 /// A port that a running program opens later than this, such as a debugger's, is not expected of its replacement.
 const OBSERVATION_TIME: Duration = Duration::from_secs(300);
+/// A program that has opened its declared ports is observed for this long, because it may open others just after them.
+const MIN_OBSERVATION_TIME: Duration = Duration::from_secs(5);
 /// Limits the size of a report. With this many ports, a route must name one anyway.
 const MAX_REPORTED_PORTS: usize = 16;
 
@@ -47,7 +49,7 @@ pub struct Observation {
     pub is_final: bool,
     /// It is not up, but listens on some of the awaited ports, and the others are late.
     pub has_some_ports: bool,
-    /// From when in the wait it has listened where it is not expected to.
+    /// From when in the wait it has had its ports, although not the awaited ones.
     pub elsewhere_since: Option<Duration>,
 }
 
@@ -178,8 +180,8 @@ impl Wait {
     }
 
     /// Whether the next observation depends on the ports on localhost.
-    pub fn needs_bound_ports(&self, current: &Observation) -> bool {
-        matches!(current.state, Listener::Awaited | Listener::Failed) && self.allowance.is_some()
+    pub fn needs_bound_ports(&self, current: &Observation, sockets: &BTreeSet<ExposedPort>) -> bool {
+        !sockets.is_empty() || matches!(current.state, Listener::Awaited | Listener::Failed) && self.allowance.is_some()
     }
 
     /// The time until the sockets are read again.
@@ -190,6 +192,7 @@ impl Wait {
                 (waited / 10).clamp(Duration::from_millis(1), REPORT_DELAY).max(waited / 300)
             }
             Listener::Failed => Duration::from_secs(1),
+            Listener::Found if self.has_declared_ports(current.listeners.as_ref()) => MIN_OBSERVATION_TIME,
             Listener::Overdue | Listener::Found => (waited / 4).clamp(REPORT_DELAY, LISTEN_TIMEOUT),
         }
     }
@@ -206,6 +209,8 @@ impl Wait {
         // Clients bind UDP ports too.
         let any = !ports.is_empty() || !sockets.iter().all(is_udp);
         let mut found = Listeners { ports, any, image_ports, ..Listeners::default() };
+        let is_fixed = |port: &u16| *port < FIRST_EPHEMERAL_PORT || self.declared.contains(&tcp(*port));
+        found.bound_ports = bound.iter().copied().filter(is_fixed).collect_set();
         if self.detects_route_port {
             found.tcp_ports = tcp_numbers(sockets).take(MAX_REPORTED_PORTS).collect_set();
         }
@@ -218,10 +223,9 @@ impl Wait {
         };
         let waited = age.saturating_sub(self.began);
         let served = self.requested.as_ref().map(|requested| &requested.ports & sockets).unwrap_or_default();
-        let is_elsewhere =
-            bound.iter().copied().map(tcp).any(|port| !served.contains(&port) && !self.optional.contains(&port));
+        let is_elsewhere = self.allowance.as_ref().is_some_and(|allowance| !allowance.lacks_ports(bound));
         let elsewhere_since = is_elsewhere.then(|| current.elsewhere_since.unwrap_or(waited));
-        let limit = match self.allowance {
+        let limit = match &self.allowance {
             Some(allowance) if !is_met => allowance.duration(self.timeout, elsewhere_since.unwrap_or(Duration::MAX)),
             _ => self.timeout,
         };
@@ -240,12 +244,12 @@ impl Wait {
             let has_some_ports = !served.is_empty() && waited >= self.timeout / 2;
             return Observation { state, cause, has_some_ports, elsewhere_since, ..Observation::default() };
         }
-        // A program may open its other ports, such as that for metrics, before the one that the route needs.
-        let may_open_route_port = self.detects_route_port && self.declared.is_empty() && self.image_ports.is_empty();
-        let has_all =
-            any && found.ports == self.declared && found.image_ports == self.image_ports && !may_open_route_port;
+        let has_all = self.has_declared_ports(Some(&found)) && waited >= MIN_OBSERVATION_TIME;
         let has_role = any || self.declared.is_empty() && !self.may_be_job && !self.detects_route_port;
         let is_final = state == Listener::Found && (has_all || has_role && waited >= OBSERVATION_TIME);
+        // A program that is about to exit may have closed some of its sockets.
+        found.bound_ports.extend(current.listeners.iter().flat_map(|known| &known.bound_ports));
+        found.bound_ports = found.bound_ports.into_iter().take(MAX_REPORTED_PORTS).collect_set();
         let listeners = match &current.listeners {
             // A program that is about to exit has closed its sockets.
             Some(known) if !any => known.clone(),
@@ -255,6 +259,14 @@ impl Wait {
             _ => Listeners { start_time: self.knows_start.then_some(age), ..found },
         };
         Observation { state, cause, listeners: Some(listeners), is_final, ..Observation::default() }
+    }
+
+    fn has_declared_ports(&self, found: Option<&Listeners>) -> bool {
+        // A program may open its other ports, such as that for metrics, before the one that the route needs.
+        let may_open_route_port = self.detects_route_port && self.declared.is_empty() && self.image_ports.is_empty();
+        let has_all =
+            |found: &Listeners| found.any && found.ports == self.declared && found.image_ports == self.image_ports;
+        found.is_some_and(has_all) && !may_open_route_port
     }
 
     fn is_required(&self) -> bool {
@@ -365,7 +377,7 @@ mod tests {
         Wait::new(
             &assignment,
             &BTreeSet::new(),
-            StartAllowance::default(),
+            StartAllowance::new(&assignment, None, false),
             Some([80, 9100].into()),
             true,
             Duration::ZERO,
@@ -407,9 +419,9 @@ mod tests {
         let mut wait = wait(Some(&["80"]), true);
         let samples: [(u64, &[&str]); 4] = [(45, &[]), (46, &["3000"]), (76, &["3000"]), (300, &["3000"])];
         assert_eq!(play(&wait, samples).map(|seen| seen.state), [Awaited, Awaited, Failed, Failed]);
-        wait.allowance = Some(StartAllowance { earlier_failures: 0, has_writable_data: true });
+        wait.allowance = Some(StartAllowance { minimum: Duration::from_secs(300), ..StartAllowance::default() });
         assert_eq!(play(&wait, samples).map(|seen| seen.state), [Awaited, Awaited, Awaited, Failed]);
-        wait.allowance = Some(StartAllowance { earlier_failures: 1, has_writable_data: false });
+        wait.allowance = Some(StartAllowance { doublings: 1, ..StartAllowance::default() });
         assert_eq!(play(&wait, [(599, &[]), (600, &[])]).map(|seen| seen.state), [Awaited, Failed]);
     }
 
@@ -447,6 +459,7 @@ mod tests {
             ports: ports(&["80", "9100"]),
             any: true,
             start_time: Some(Duration::from_secs(4)),
+            bound_ports: [80, 9100].into(),
             ..Listeners::default()
         };
         assert_eq!(seen[0].listeners.as_ref().unwrap().ports, ports(&["80"]));

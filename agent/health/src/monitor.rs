@@ -16,6 +16,8 @@ use super::{
 
 /// An impaired container's probe gets ten times its timeout, but at most this much more.
 const MAX_TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
+/// An impaired container that recovers as soon as it gets no traffic was overloaded, and needs no restart.
+const IMPAIRED_INTERVAL: Duration = Duration::from_secs(1);
 /// Most programs fail their first probes, so a failure that does not count is shown only from this age on.
 const EARLY_FAILURE_AGE: Duration = Duration::from_secs(2);
 
@@ -114,7 +116,8 @@ impl Monitor {
     pub fn pause(&self, age: Duration) -> Duration {
         match self.impairment {
             Some(Impairment::Timeout) => Duration::ZERO,
-            _ => self.verdict.pause(&self.check, age),
+            Some(_) => self.check.interval.min(IMPAIRED_INTERVAL),
+            None => self.verdict.pause(&self.check, age),
         }
     }
 
@@ -154,14 +157,9 @@ impl Monitor {
         bound: &BTreeSet<u16>,
         age: Duration,
     ) -> Option<Change> {
-        let (result, mut failure) = self.classify(result, took);
-        if !result.passed && bound.is_empty() {
-            if self.expectations.expects_port {
-                self.verdict.observe_no_port(age);
-            }
-            if self.expectations.has_own_sockets && failure == Some(Impairment::Errors) {
-                failure = Some(Impairment::Unresponsive);
-            }
+        let (result, failure) = self.classify(result, took);
+        if !result.passed && self.expectations.expects_port && self.allowance.lacks_ports(bound) {
+            self.verdict.observe_no_port(age);
         }
         // In a series of failures, keep the time of the first.
         if result.passed || self.verdict.failures() == 0 {
@@ -169,7 +167,7 @@ impl Monitor {
         }
         let passed = result.passed;
         self.verdict.observe(&self.check, result, age);
-        let is_final = self.verdict.is_final(&self.check, self.allowance, age);
+        let is_final = self.verdict.is_final(&self.check, &self.allowance, age);
         let is_impaired = is_final && self.verdict.was_healthy() && self.expectations.can_wait_for_leader;
         self.impairment = failure.filter(|_| is_impaired);
         let change = Change {

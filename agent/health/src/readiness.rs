@@ -42,7 +42,7 @@ impl ReadinessWait {
 
     /// Whether the container has used up its allowance. Call it every second, with the container's TCP ports.
     pub fn has_expired(&mut self, waited: Duration, bound: &BTreeSet<u16>) -> bool {
-        if !self.port_ends_start || bound.is_empty() {
+        if !self.port_ends_start || self.allowance.lacks_ports(bound) {
             self.without_port = waited;
         }
         waited >= self.allowance.duration(self.limit, self.without_port)

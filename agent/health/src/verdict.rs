@@ -171,7 +171,7 @@ impl Verdict {
     }
 
     /// Whether the container is unhealthy, and gets no more time.
-    pub fn is_final(&self, check: &Check, allowance: StartAllowance, age: Duration) -> bool {
+    pub fn is_final(&self, check: &Check, allowance: &StartAllowance, age: Duration) -> bool {
         let scheduled = check.start_period.saturating_add(check.interval.saturating_mul(check.retries));
         let limit = allowance.duration(self.unhealthy_after.unwrap_or(scheduled), self.without_port);
         self.health == Health::Unhealthy && (self.was_healthy || age >= limit)

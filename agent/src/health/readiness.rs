@@ -116,7 +116,7 @@ mod tests {
         let runtime = crate::tests::memory::MemoryRuntime::default();
         let mut assignment = Assignment { listen_ports: Some([80].into()), ..crate::tests::restartable("a") };
         let seconds = async |assignment: &Assignment, has_writable_data| {
-            await_timeout(&runtime, assignment, StartAllowance { earlier_failures: 0, has_writable_data })
+            await_timeout(&runtime, assignment, StartAllowance::new(assignment, None, has_writable_data))
                 .await
                 .as_secs()
         };

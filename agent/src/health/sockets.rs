@@ -16,9 +16,9 @@ pub async fn next_observation<R: Runtime>(
     current: &Observation,
 ) -> Observation {
     loop {
-        // These are read first, so that an awaited port that opens in between does not count as a wrong one.
-        let bound = if wait.needs_bound_ports(current) { bound_ports(runtime, task).await } else { BTreeSet::new() };
         let sockets = read_sockets(runtime, task, wait.needs_udp()).await;
+        let needs_bound_ports = wait.needs_bound_ports(current, &sockets);
+        let bound = if needs_bound_ports { bound_ports(runtime, task).await } else { BTreeSet::new() };
         let age = BootTime::now().since(started);
         let next = wait.observe(current, &sockets, &bound, age);
         if next != *current {

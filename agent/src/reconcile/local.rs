@@ -482,7 +482,7 @@ pub fn last_status(state: TaskState, cause: Cause, at: Timestamp, facts: &Facts)
         health: facts.checks.health,
         started: facts.started,
         finished: Some(at),
-        healthy_for: facts.checks.unhealthy.as_ref().and(facts.checks.healthy_for),
+        healthy_for: facts.checks.healthy_before_failure(),
         local_restarts: facts.restarts.clone(),
         ..TaskStatus::new(state, at)
     }

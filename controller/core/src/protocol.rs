@@ -164,6 +164,10 @@ pub const BACKUPS: u32 = 9;
 /// The version that added `SnapshotStep::Relocate`.
 pub const SNAPSHOT_RELOCATION: u32 = 10;
 
+/// The version that added interrupted starts, bound ports, trials of updates at zero replicas, and restarts of unhealthy
+/// replicas by an apply.
+pub const HEALTH_REPAIRS: u32 = 10;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {

@@ -103,6 +103,11 @@ impl Clock {
         task.status.healthy_for.or_else(|| self.seen.turn(task)?.healthy).or_else(|| self.ran_for(task))
     }
 
+    /// Whether the task has been healthy, then unhealthy, and is up again without a restart.
+    pub(crate) fn has_recovered(&self, task: &Task) -> bool {
+        self.seen.turn(task).is_some_and(|turn| turn.up && turn.healthy > Some(Duration::ZERO))
+    }
+
     /// How long the task had been up when its node went down. Whether it kept running after that is unknown.
     pub(crate) fn uptime_before_loss(&self, task: &Task) -> Option<Duration> {
         // The plan in progress may have orphaned the task, which is not observed yet.

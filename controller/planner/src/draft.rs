@@ -269,7 +269,10 @@ impl Draft {
 
     fn past_runs(&mut self, Creation { service, slot, version, replaces, .. }: &Creation) -> PastRuns {
         let Some(last) = replaces.as_ref().and_then(|last| self.state.tasks.get(last)) else {
-            return PastRuns::default();
+            return PastRuns {
+                can_fall_back: crate::replica::fallback::is_safe_in_new_slot(service),
+                ..PastRuns::default()
+            };
         };
         let mut past = spec_version::past_runs(&self.state, service, last, *version, &self.clock);
         if last.spec_version != *version && self.state.controllers_support(SAFE_UPDATES) {
@@ -385,6 +388,7 @@ fn weight(change: &Change) -> usize {
         | Change::LeaveOutRuns { .. }
         | Change::Retire { .. }
         | Change::Settle { .. }
+        | Change::MarkWorking { .. }
         | Change::KeepEarlier { .. }
         | Change::ForgetPreparations { .. }
         | Change::HoldUpdate { .. }

@@ -195,7 +195,7 @@ fn pass(state: &ClusterState, clock: &Clock, seed: u64, memory: &mut PlanCache) 
         if let Some(service) = draft.state.services.get(id).filter(|_| !draft.is_steady(id)).cloned() {
             succession::reconcile(&mut draft, &service);
             verdict::handle_impaired(&mut draft, &service);
-            verdict::retry(&mut draft, &service);
+            verdict::after_peers(&mut draft, &service);
         }
     }
     draft.recheck_dependencies();

@@ -7,7 +7,7 @@ use std::{
 };
 
 use roster_controller_core::{
-    protocol::{CONVERGENCE, FALLBACK, SAFE_UPDATES},
+    protocol::{CONVERGENCE, FALLBACK, HEALTH_REPAIRS, SAFE_UPDATES},
     state::{
         ClusterState, CopyReason, MoveOptions, MovePhase, MoveStep, OneOff, SnapshotStep,
         command::{Change, Command, Entry, Findings, Outcome},
@@ -50,6 +50,8 @@ pub struct World {
     pub unavailable_images: BTreeMap<String, Option<PreparationFailure>>,
     /// The preparations that have met such a download.
     pub downloading: BTreeSet<Preparation>,
+    /// When the last plan asked for the next one.
+    pub next_wake: Option<Timestamp>,
     /// The leader's plan cache.
     memory: PlanCache,
     seed: u64,
@@ -162,6 +164,7 @@ impl World {
             found.never_up = crate::never_up(&self.state, &stack.name, &self.clock);
         }
         found.supports_convergence = self.state.controllers_support(CONVERGENCE);
+        found.supports_health_repairs = self.state.controllers_support(HEALTH_REPAIRS);
         found.supports_fallback = self.state.controllers_support(FALLBACK);
         self.apply(Command::PutStack { stack, prune, base: None, record: None, found })
     }
@@ -238,6 +241,7 @@ impl World {
         let plan = self.memory.plan(&self.state, &self.clock, self.seed);
         let whole = crate::whole(&self.state, &self.clock, self.seed);
         assert_eq!(plan, whole, "what is remembered changes the plan");
+        self.next_wake = plan.next_wake;
         plan
     }
 

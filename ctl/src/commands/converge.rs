@@ -64,6 +64,9 @@ pub(super) async fn wait(client: &mut Client, goal: Goal, waiting: Waiting, quie
         }
         Some(Verdict::Reached) => {
             warn_of_closed_ports(client, &seen, observed.port_warnings).await;
+            for warning in seen.services.iter().flat_map(|view| &view.assessment.health_warnings) {
+                notice::warn(warning);
+            }
             if !quiet {
                 let held = seen.services.iter().filter_map(|view| rollout::next(view, now()));
                 let output = std::iter::once(reached(&goal, &seen, began.elapsed())).chain(held);

@@ -4,6 +4,7 @@ use roster_model::{
     cause::{Cause, Never, StopReason, Unmet},
     id::Slot,
     report::{Paused, RolloutHold},
+    service_state::Problem,
     spec::{Condition, Dependency, ServiceSpec},
     task::{Desired, Health, TaskState, TaskStatus},
     time::Timestamp,
@@ -218,40 +219,50 @@ fn an_undone_update_is_reported_to_the_waiter() {
     assert!(matches!(judge(4), Verdict::Reached), "it is what was asked for");
 }
 
-/// The first second at which a wait ends, if `web` fails every second with `code`, and `db` is up from `db_up` on.
-fn stalls_at(db_up: u32, code: fn(u32) -> i32, is_downloading: bool) -> Option<u32> {
-    let (mut stall, start) = (stall::Stall::default(), Instant::now());
+/// The first second at which a wait ends, if `web` is crash-looping, and `db` is up from `db_up` on.
+fn stalls_at(db_up: u32, has_failed: fn(u32) -> Option<bool>, is_downloading: bool) -> Option<u32> {
+    let mut stall = stall::Stall::default();
+    let start = Instant::now();
     (1..100).find(|&second| {
         let mut web = view("hello/web", 0, 0);
-        web.assessment.problem = Some(roster_model::service_state::Problem::CrashLooping);
-        let backoff =
-            Cause::Backoff { until: NOW, failures: second, last: Box::new(Cause::Exited { code: code(second) }) };
-        let tasks = vec![Task { attempt: second, ..task("hello/web", 1, TaskState::Pending, Some(backoff)) }];
-        let seen = Seen { services: vec![web, view("hello/db", if second < db_up { 0 } else { 2 }, 0)], tasks };
-        stall.observe(&seen, is_downloading, start + Duration::from_secs(second.into()))
+        web.assessment.problem = Some(Problem::CrashLooping);
+        web.assessment.has_failed = has_failed(second);
+        let services = vec![web, view("hello/db", if second < db_up { 0 } else { 2 }, 0)];
+        let tasks = vec![Task { attempt: second, ..task("hello/web", 1, TaskState::Pending, None) }];
+        stall.observe(&Seen { services, tasks }, is_downloading, start + Duration::from_secs(second.into()))
     })
 }
 
 #[test]
-fn a_stack_stalls_only_with_the_same_failure_after_the_rest_is_up() {
-    assert_eq!(stalls_at(0, |_| 1, false), Some(6));
-    assert_eq!(stalls_at(60, |_| 1, false), Some(65), "it may be waiting for its database");
-    assert_eq!(stalls_at(0, u32::cast_signed, false), None, "each failure is another one");
-    assert_eq!(stalls_at(0, |_| 1, true), None);
+fn a_stack_stalls_only_on_the_verdict_of_the_controller_after_the_rest_is_up() {
+    assert_eq!(stalls_at(0, |_| Some(true), false), Some(6));
+    assert_eq!(stalls_at(0, |second| Some(second >= 15), false), Some(15));
+    assert_eq!(stalls_at(60, |_| Some(true), false), Some(65), "it may be waiting for its database");
+    assert_eq!(stalls_at(0, |_| Some(false), false), None);
+    assert_eq!(stalls_at(0, |_| Some(true), true), None);
+}
+
+#[test]
+fn a_stack_stalls_later_with_a_controller_that_gives_no_verdict() {
+    assert_eq!(stalls_at(0, |_| None, false), Some(21));
 }
 
 #[test]
 fn an_update_stalls_while_a_service_waits_for_a_migration_that_keeps_failing() {
-    use roster_model::spec::{Condition, Dependency};
-    let (mut stall, start) = (stall::Stall::default(), Instant::now());
+    let mut stall = stall::Stall::default();
+    let start = Instant::now();
     let stalls_at = (1..100).find(|&second| {
-        let (mut migrate, mut web) = (view("hello/migrate", 0, 0), view("hello/web", 0, 0));
-        migrate.assessment.problem = Some(roster_model::service_state::Problem::CrashLooping);
+        let mut migrate = view("hello/migrate", 0, 0);
+        migrate.assessment.problem = Some(Problem::CrashLooping);
+        migrate.assessment.has_failed = Some(true);
+        // Its earlier version fails without the migration, which is no verdict on the update.
+        let mut web = view("hello/web", 0, 0);
+        web.assessment.problem = Some(Problem::CrashLooping);
+        web.assessment.has_failed = Some(false);
         let dependency = Dependency { condition: Condition::Completed, restart: false, required: true };
         web.spec.depends_on.insert(migrate.id.name.clone(), dependency);
-        let backoff = Cause::Backoff { until: NOW, failures: second, last: Box::new(Cause::Exited { code: 1 }) };
-        let tasks = vec![Task { attempt: second, ..task("hello/migrate", 1, TaskState::Pending, Some(backoff)) }];
-        stall.observe(&Seen { services: vec![migrate, web], tasks }, false, start + Duration::from_secs(second.into()))
+        let seen = Seen { services: vec![migrate, web], tasks: Vec::new() };
+        stall.observe(&seen, false, start + Duration::from_secs(second))
     });
     assert_eq!(stalls_at, Some(6));
 }

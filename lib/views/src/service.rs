@@ -36,6 +36,9 @@ pub struct ServiceInfo {
     /// The certificates of its routes that are missing, cannot be renewed, or expire soon.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub certificate_warnings: Vec<String>,
+    /// When its unhealthy replicas are restarted, and whether its version has yet to run.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub health_warnings: Vec<String>,
     pub hold: Option<HoldInfo>,
     pub ports: Vec<String>,
     /// The URLs of its `x-route`.
@@ -90,6 +93,7 @@ impl ServiceInfo {
             moves_wait_for: view.assessment.blocked_moves.as_ref().map(|it| it.waits_for.clone()),
             data_warnings: view.assessment.data_warnings.clone(),
             certificate_warnings: view.assessment.certificate_warnings.clone(),
+            health_warnings: view.assessment.health_warnings.clone(),
             image: view.spec.task.image.clone(),
             wanted: view.wanted,
             up: view.up,

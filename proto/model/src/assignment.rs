@@ -81,6 +81,9 @@ pub struct Assignment {
     /// Set if its update fails unless it comes up in time: how often users have retried that update.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update_retries: Option<u32>,
+    /// See [`PastRuns::interrupted_starts`](crate::task::PastRuns). `None`: the leader is older than 0.7.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interrupted_starts: Option<u32>,
     /// What to do while it is impaired. `None`: the agent does not wait for the leader's decision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handling: Option<Handling>,
@@ -163,6 +166,7 @@ impl Assignment {
             exposed: BTreeSet::new(),
             awaited_listeners: None,
             update_retries: None,
+            interrupted_starts: None,
             detects_route_port: false,
             handling: None,
             pinned_sources: BTreeSet::new(),

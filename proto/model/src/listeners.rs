@@ -34,6 +34,9 @@ pub struct Listeners {
     /// Its lowest TCP ports, declared or not. Empty unless the assignment has `detects_route_port`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub tcp_ports: BTreeSet<u16>,
+    /// Its lowest TCP ports, also those on localhost, without any that the kernel may have chosen at random.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub bound_ports: BTreeSet<u16>,
 }
 
 /// The last task that was up in a replica's place.
@@ -61,6 +64,12 @@ pub struct AwaitedListeners {
     /// Otherwise it may be a worker that shares a server's image, and only `ports` say where it will listen.
     #[serde(default)]
     pub has_same_command: bool,
+    /// Its predecessor's [`Listeners::bound_ports`]. With only some of them, it is still starting.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub bound_ports: BTreeSet<u16>,
+    /// Its update changes only probes or published ports, so it has no new reason to start slowly.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_same_start: bool,
 }
 
 impl Listeners {
@@ -111,7 +120,9 @@ impl Predecessor {
         let is_required = is_update && !ports.is_empty();
         let timeout = if is_required { self.timeout() } else { self.timeout().min(MAX_OPTIONAL_TIMEOUT) };
         let image_ports = &(&self.listeners.image_ports | &self.listeners.ports) - &ports;
-        AwaitedListeners { ports, any: self.listeners.any, timeout, is_required, image_ports, has_same_command: false }
+        let bound_ports = self.listeners.bound_ports.clone();
+        let any = self.listeners.any;
+        AwaitedListeners { ports, any, timeout, is_required, image_ports, bound_ports, ..AwaitedListeners::default() }
     }
 }
 

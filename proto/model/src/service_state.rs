@@ -65,11 +65,17 @@ pub struct Assessment {
     /// The first attempt to get or check one of its certificates has no result yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_certificate: bool,
+    /// Its problem is not expected to end without a user. `None`: the controller is older than 0.7.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub has_failed: Option<bool>,
+    /// When its unhealthy replicas are restarted, and whether its version has yet to run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub health_warnings: Vec<String>,
 }
 
 impl Assessment {
     pub fn warnings(&self) -> impl Iterator<Item = &String> {
-        self.data_warnings.iter().chain(&self.certificate_warnings)
+        self.health_warnings.iter().chain(&self.data_warnings).chain(&self.certificate_warnings)
     }
 }
 

@@ -63,6 +63,9 @@ pub struct PastRuns {
     /// The version before the update worked in the slot, and no later one has worked there or may have migrated its data.
     #[serde(default, skip_serializing_if = "is_default")]
     pub can_fall_back: bool,
+    /// How many of them were stopped at the end of their start allowance, since one was last healthy.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub interrupted_starts: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,10 +133,10 @@ pub struct TaskStatus {
     /// A user has sent it a signal to terminate, so exit code 0 is no completion. Only the controllers know this.
     #[serde(default, skip_serializing_if = "is_default")]
     pub was_signaled: bool,
-    /// The grace period after which its agent killed it. Only in reports: the controllers turn it into an event.
+    /// The grace period after which its agent killed it. Controllers before 0.7.0 only turn it into an event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub killed_after: Option<Duration>,
-    /// The requests in flight when the wait before its stop timed out. Only in reports, like `killed_after`.
+    /// The requests in flight when the wait before its stop timed out. Only in reports.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unfinished_requests: u32,
 }

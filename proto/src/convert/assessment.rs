@@ -29,6 +29,8 @@ impl From<Assessment> for wire::Assessment {
             awaits_retry: it.awaits_retry,
             certificate_warnings: it.certificate_warnings,
             awaits_certificate: it.awaits_certificate,
+            has_failed: it.has_failed,
+            health_warnings: it.health_warnings,
         }
     }
 }
@@ -49,6 +51,8 @@ impl TryFrom<wire::Assessment> for Assessment {
             awaits_retry: it.awaits_retry,
             certificate_warnings: it.certificate_warnings,
             awaits_certificate: it.awaits_certificate,
+            has_failed: it.has_failed,
+            health_warnings: it.health_warnings,
         })
     }
 }

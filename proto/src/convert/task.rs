@@ -1,6 +1,6 @@
 //! Tasks and their statuses.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use roster_model::{
     cause::StopReason,
@@ -124,6 +124,7 @@ impl TryFrom<wire::Task> for Task {
                 // Only the planner needs these.
                 was_broken: false,
                 can_fall_back: false,
+                interrupted_starts: 0,
             },
             predecessor: None,
             replaces: task.replaces.map(|id| name("replaces", &id)).transpose()?,
@@ -246,45 +247,60 @@ twin_enum!(wire::Handling, Handling, "handling", {
     NoTraffic <=> NoTraffic, KeepTraffic <=> KeepTraffic, Replace <=> Replace,
 });
 
+fn port_numbers(field: &'static str, numbers: Vec<u32>) -> Result<BTreeSet<u16>, ConvertError> {
+    numbers.into_iter().map(|number| super::port(field, number)).collect()
+}
+
 impl From<Listeners> for wire::Listeners {
-    fn from(Listeners { ports, any, start_time, image_ports, tcp_ports }: Listeners) -> Self {
+    fn from(Listeners { ports, any, start_time, image_ports, tcp_ports, bound_ports }: Listeners) -> Self {
         let [ports, image_ports] = [ports, image_ports].map(|ports| ports.iter().map(ToString::to_string).collect());
-        Self {
-            ports,
-            any,
-            start_time: start_time.map(micros),
-            image_ports,
-            tcp_ports: tcp_ports.into_iter().map(u32::from).collect(),
-        }
+        let [tcp_ports, bound_ports] = [tcp_ports, bound_ports].map(|ports| ports.into_iter().map(u32::from).collect());
+        Self { ports, any, start_time: start_time.map(micros), image_ports, tcp_ports, bound_ports }
     }
 }
 
 impl TryFrom<wire::Listeners> for Listeners {
     type Error = ConvertError;
-    fn try_from(
-        wire::Listeners { ports, any, start_time, image_ports, tcp_ports }: wire::Listeners,
-    ) -> Result<Self, ConvertError> {
-        let (ports, image_ports) = (exposed_ports("ports", &ports)?, exposed_ports("image_ports", &image_ports)?);
-        let tcp_ports =
-            tcp_ports.into_iter().map(|number| super::port("tcp_ports", number)).collect::<Result<_, _>>()?;
-        Ok(Self { ports, any, start_time: start_time.map(Duration::from_micros), image_ports, tcp_ports })
+    fn try_from(listeners: wire::Listeners) -> Result<Self, ConvertError> {
+        Ok(Self {
+            ports: exposed_ports("ports", &listeners.ports)?,
+            any: listeners.any,
+            start_time: listeners.start_time.map(Duration::from_micros),
+            image_ports: exposed_ports("image_ports", &listeners.image_ports)?,
+            tcp_ports: port_numbers("tcp_ports", listeners.tcp_ports)?,
+            bound_ports: port_numbers("bound_ports", listeners.bound_ports)?,
+        })
     }
 }
 
 impl From<AwaitedListeners> for wire::AwaitedListeners {
     fn from(awaited: AwaitedListeners) -> Self {
-        let AwaitedListeners { ports, any, timeout, is_required, image_ports, has_same_command } = awaited;
-        let [ports, image_ports] = [ports, image_ports].map(|ports| ports.iter().map(ToString::to_string).collect());
-        Self { ports, any, timeout: micros(timeout), is_required, image_ports, has_same_command }
+        Self {
+            ports: awaited.ports.iter().map(ToString::to_string).collect(),
+            any: awaited.any,
+            timeout: micros(awaited.timeout),
+            is_required: awaited.is_required,
+            image_ports: awaited.image_ports.iter().map(ToString::to_string).collect(),
+            has_same_command: awaited.has_same_command,
+            bound_ports: awaited.bound_ports.into_iter().map(u32::from).collect(),
+            has_same_start: awaited.has_same_start,
+        }
     }
 }
 
 impl TryFrom<wire::AwaitedListeners> for AwaitedListeners {
     type Error = ConvertError;
     fn try_from(awaited: wire::AwaitedListeners) -> Result<Self, ConvertError> {
-        let wire::AwaitedListeners { ports, any, timeout, is_required, image_ports, has_same_command } = awaited;
-        let (ports, image_ports) = (exposed_ports("ports", &ports)?, exposed_ports("image_ports", &image_ports)?);
-        Ok(Self { ports, any, timeout: Duration::from_micros(timeout), is_required, image_ports, has_same_command })
+        Ok(Self {
+            ports: exposed_ports("ports", &awaited.ports)?,
+            any: awaited.any,
+            timeout: Duration::from_micros(awaited.timeout),
+            is_required: awaited.is_required,
+            image_ports: exposed_ports("image_ports", &awaited.image_ports)?,
+            has_same_command: awaited.has_same_command,
+            bound_ports: port_numbers("bound_ports", awaited.bound_ports)?,
+            has_same_start: awaited.has_same_start,
+        })
     }
 }
 

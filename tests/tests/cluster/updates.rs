@@ -178,7 +178,11 @@ fn the_earlier_version_returns_after_a_crash_without_a_failed_connection() {
     let version = |needs| json!({"command": command, "environment": {"NEEDS": needs}, "volumes": ["data:/data"]});
     cluster.apply(&shop(&version(".")));
     let running = || cluster.ok(&["exec", "web", "sh", "-c", "echo $NEEDS"]);
-    outside(&cluster, &["h1"]).throughout("a failed update and its retry", || {
+    outside(&cluster, &["h1"]);
+    let operator = cluster.done(cluster.lab.operator());
+    let address = cluster.host("h1").address();
+    let get = || clients::get_patiently(address, PORT).map(drop);
+    clients::throughout("a failed update and its retry", &[(&operator, &get)], || {
         let failed = apply(&cluster, &version("schema"), "--timeout=60s");
         let parts = ["the earlier version runs", "exited with code 1", "missing schema", "rctl rollback shop 1"];
         assert!(failed.code == 3 && parts.iter().all(|part| failed.stderr.contains(part)), "{failed:?}");

@@ -13,6 +13,11 @@ fn check(retries: u32, start_period: u64) -> Check {
     }
 }
 
+fn allowance(doublings: u32, has_writable_data: bool) -> StartAllowance {
+    let minimum = if has_writable_data { 300 * SECOND } else { Duration::ZERO };
+    StartAllowance { doublings, minimum, ..StartAllowance::default() }
+}
+
 fn at(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
@@ -88,7 +93,7 @@ fn the_spec_goes_over_the_image_and_both_over_the_defaults() {
 }
 
 /// The age in seconds at which a container is replaced whose probes, one per second, pass only in the given seconds.
-fn replaced_at(mut verdict: Verdict, allowance: StartAllowance, passes: std::ops::Range<u64>) -> u64 {
+fn replaced_at(mut verdict: Verdict, allowance: &StartAllowance, passes: std::ops::Range<u64>) -> u64 {
     let check = check(3, 0);
     let is_final = |second: &u64| {
         verdict.observe(&check, ProbeResult { passed: passes.contains(second), output: String::new() }, at(*second));
@@ -100,8 +105,8 @@ fn replaced_at(mut verdict: Verdict, allowance: StartAllowance, passes: std::ops
 #[test]
 fn the_time_until_a_container_that_was_never_healthy_is_replaced_doubles() {
     let ages = |has_writable_data| {
-        [0, 1, 2, 6, 40].map(|earlier_failures| {
-            replaced_at(Verdict::new(Health::Starting), StartAllowance { earlier_failures, has_writable_data }, 0..0)
+        [0, 1, 2, 6, 40].map(|doublings| {
+            replaced_at(Verdict::new(Health::Starting), &allowance(doublings, has_writable_data), 0..0)
         })
     };
     assert_eq!(ages(false), [3, 6, 12, 192, 192]);
@@ -110,27 +115,27 @@ fn the_time_until_a_container_that_was_never_healthy_is_replaced_doubles() {
 
 #[test]
 fn a_container_that_has_been_healthy_is_replaced_on_schedule() {
-    let allowance = StartAllowance { earlier_failures: 3, has_writable_data: true };
-    assert_eq!(replaced_at(Verdict::new(Health::Starting), allowance, 50..60), 62);
-    assert_eq!(replaced_at(Verdict::new(Health::Healthy), allowance, 0..0), 3);
+    let allowance = allowance(3, true);
+    assert_eq!(replaced_at(Verdict::new(Health::Starting), &allowance, 50..60), 62);
+    assert_eq!(replaced_at(Verdict::new(Health::Healthy), &allowance, 0..0), 3);
 }
 
 #[test]
 fn a_restart_of_the_agent_does_not_shorten_the_allowance() {
-    let allowance = StartAllowance { earlier_failures: 1, has_writable_data: true };
-    assert_eq!(replaced_at(Verdict::new(Health::Unhealthy), allowance, 0..0), 600);
+    let allowance = allowance(1, true);
+    assert_eq!(replaced_at(Verdict::new(Health::Unhealthy), &allowance, 0..0), 600);
 }
 
 #[test]
 fn the_time_before_a_program_opens_a_port_extends_its_allowance_up_to_five_minutes() {
-    let replaced_at = |opens_at, earlier_failures| {
+    let replaced_at = |opens_at, doublings| {
         let (check, mut verdict) = (check(3, 0), Verdict::new(Health::Starting));
         (1..10_000).find(|second| {
             if *second < opens_at {
                 verdict.observe_no_port(at(*second));
             }
             verdict.observe(&check, ProbeResult { passed: false, output: String::new() }, at(*second));
-            verdict.is_final(&check, StartAllowance { earlier_failures, has_writable_data: false }, at(*second))
+            verdict.is_final(&check, &allowance(doublings, false), at(*second))
         })
     };
     assert_eq!([replaced_at(45, 0), replaced_at(9_999, 0), replaced_at(9_999, 1)], [47, 300, 600].map(Some));

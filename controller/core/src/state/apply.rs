@@ -257,7 +257,7 @@ impl<'a> Edit<'a> {
                     self.mark_as_forced(stack);
                 }
                 if found.supports_convergence {
-                    self.repair(stack);
+                    self.repair(stack, found.supports_health_repairs);
                 }
                 if record.as_ref().is_some_and(|record| record.again.is_some()) {
                     let updates = self.events.iter_mut().filter(|event| event.action == Some(Action::Update));

@@ -16,7 +16,7 @@ use roster_model::{
 };
 
 use super::{ClusterState, Presence, Service, Volume};
-use crate::protocol::CONVERGENCE;
+use crate::protocol::{CONVERGENCE, HEALTH_REPAIRS};
 
 impl ClusterState {
     /// Everything the node should run or still has to stop. Empty, with generation 0, for a node that never registered.
@@ -37,6 +37,10 @@ impl ClusterState {
             self.add_listener_settings(service, assignment);
             if service.is_applied() && !service.spec.is_job() && self.controllers_support(CONVERGENCE) {
                 assignment.handling = self.tasks.get(&assignment.task).map(|task| task.status.handling);
+            }
+            if self.controllers_support(HEALTH_REPAIRS) {
+                assignment.interrupted_starts =
+                    self.tasks.get(&assignment.task).map(|task| task.past.interrupted_starts);
             }
             if service.is_applied() {
                 assignment.pinned_sources = service.spec.pinned_sources().map(Path::to_owned).collect_set();
@@ -131,6 +135,7 @@ impl ClusterState {
             exposed: BTreeSet::new(),
             awaited_listeners: None,
             update_retries: None,
+            interrupted_starts: None,
             detects_route_port: false,
             handling: None,
             pinned_sources: BTreeSet::new(),

@@ -523,6 +523,9 @@ pub struct Findings {
     /// For an apply: it repairs replicas that are down, and records what the specs that it replaces have served.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub supports_convergence: bool,
+    /// For an apply: it restarts unhealthy replicas, and sets `Rollout::is_untried`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub supports_health_repairs: bool,
     /// For an apply: see `Rollout::is_forced`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_forced: bool,
@@ -679,6 +682,10 @@ pub enum Change {
     },
     /// Ends the trial of the service's update, which has proved to work.
     Settle {
+        service: ServiceId,
+    },
+    /// Records that the service's latest version has worked, because the tasks that show it are about to go.
+    MarkWorking {
         service: ServiceId,
     },
     /// Makes a failed update wait for the user, because the tasks that show its failure are about to go.

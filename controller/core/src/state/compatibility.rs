@@ -15,10 +15,10 @@ use super::{
     settings::{is_default_directory, is_default_pool, is_default_renewal},
 };
 use crate::protocol::{
-    ACCESS_END, ANONYMOUS_VOLUMES, COLD_START, CONVERGENCE, CREATORS, DATA, FALLBACK, FEATURES, IMAGE_ARCHITECTURES,
-    JOURNALD, LARGEST_MEMORY_USER, LATE_RENEWAL, LINKS, LOCAL_PINS, METRICS, MISSED_TAGS, MOVES, PAST_RUNS, PLAIN,
-    PROBES, PROJECT_FILES, RECOVERY, REPLACED_CERTIFICATES, RESOURCE_CONDITIONS, SAFE_UPDATES, SNAPSHOTS,
-    STABLE_ADDRESSES, STACK_PROJECTS, SUBNET_POOL, UNLIMITED_PIDS, WRITTEN_VOLUMES, needed_for,
+    ACCESS_END, ANONYMOUS_VOLUMES, COLD_START, CONVERGENCE, CREATORS, DATA, FALLBACK, FEATURES, HEALTH_REPAIRS,
+    IMAGE_ARCHITECTURES, JOURNALD, LARGEST_MEMORY_USER, LATE_RENEWAL, LINKS, LOCAL_PINS, METRICS, MISSED_TAGS, MOVES,
+    PAST_RUNS, PLAIN, PROBES, PROJECT_FILES, RECOVERY, REPLACED_CERTIFICATES, RESOURCE_CONDITIONS, SAFE_UPDATES,
+    SNAPSHOTS, STABLE_ADDRESSES, STACK_PROJECTS, SUBNET_POOL, UNLIMITED_PIDS, WRITTEN_VOLUMES, needed_for,
 };
 
 impl ClusterState {
@@ -98,6 +98,7 @@ impl ClusterState {
                 || self.volume_copies.values().any(|copy| copy.reason != CopyReason::Move)
                 || self.volume_moves.values().any(|moved| moved.reason != CopyReason::Move);
         let needed = [
+            (self.needs_health_repairs(), HEALTH_REPAIRS),
             (self.needs_convergence(), CONVERGENCE),
             (self.services.values().any(|service| service.spec.unlimited_pids), UNLIMITED_PIDS),
             (self.needs_metrics(), METRICS),
@@ -189,6 +190,15 @@ impl ClusterState {
                     .into_iter()
                     .chain(of_predecessor)
                     .any(|known| !known.tcp_ports.is_empty())
+            })
+    }
+
+    fn needs_health_repairs(&self) -> bool {
+        self.services.values().any(|service| service.rollout.has_worked || service.rollout.is_untried)
+            || self.tasks.values().any(|task| {
+                let listeners =
+                    task.status.listeners.as_deref().or(task.predecessor.as_ref().map(|last| &last.listeners));
+                task.past.interrupted_starts > 0 || listeners.is_some_and(|listeners| !listeners.bound_ports.is_empty())
             })
     }
 

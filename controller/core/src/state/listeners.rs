@@ -9,7 +9,7 @@ use roster_model::{
     id::{ServiceId, Slot, Version},
     listeners::{AwaitedListeners, Listeners, Predecessor, only_port},
     spec::{ExposedPort, FailureAction, NetworkMode, Protocol, ServiceSpec, TaskSpec},
-    task::{Desired, Task},
+    task::{Desired, Task, TaskState},
 };
 use serde::{Deserialize, Serialize};
 
@@ -111,6 +111,12 @@ impl ClusterState {
         None
     }
 
+    /// After a crash or a kill, a database may need a long recovery.
+    fn follows_clean_stop(&self, task: &Task) -> bool {
+        let last = task.replaces.as_ref().and_then(|last| self.tasks.get(last));
+        last.is_some_and(|last| last.status.state == TaskState::Shutdown && last.status.killed_after.is_none())
+    }
+
     fn as_predecessor(&self, task: &Task) -> Option<Predecessor> {
         let listeners = task.status.listeners.as_deref()?.clone();
         Some(Predecessor::new(task.spec_version, listeners, self.task_ports(task)))
@@ -137,6 +143,9 @@ impl ClusterState {
         let mut awaited = predecessor.awaited_by(&assignment.ports, &assignment.exposed, is_update);
         awaited.has_same_command =
             earlier.zip(self.task_spec(task)).is_some_and(|(old, new)| old.has_same_command(new));
+        awaited.has_same_start = is_update
+            && self.follows_clean_stop(task)
+            && earlier.zip(self.task_spec(task)).is_some_and(|(old, new)| old.has_same_start(new));
         let has_dropped_ports =
             !predecessor.listeners.ports.is_empty() && assignment.ports.is_empty() && assignment.exposed.is_empty();
         // With another command and without its ports, a server has become a worker.

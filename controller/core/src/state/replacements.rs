@@ -30,12 +30,13 @@ impl ClusterState {
         slots.into_iter().filter_map(|slot| self.replaced_task(service, slot)).cloned().collect()
     }
 
-    fn replaced_task(&self, service: &Service, slot: &Slot) -> Option<&Arc<Task>> {
+    /// The slot's task for whose successor new connections wait.
+    pub fn replaced_task(&self, service: &Service, slot: &Slot) -> Option<&Arc<Task>> {
         let newest = self.newest_task(&service.id, slot)?;
         let worked = self.tasks_in(&service.id, slot).rfind(|task| has_worked(task))?;
         let is_starting =
             newest.id != worked.id && !newest.status.state.is_terminal() && newest.desired == Desired::Run;
-        let is_awaited = if is_starting { may_come_up(newest) } else { self.gets_successor(service, newest) };
+        let is_awaited = if is_starting { may_come_up(service, newest) } else { self.gets_successor(service, newest) };
         is_awaited.then_some(worked)
     }
 
@@ -56,7 +57,7 @@ impl ClusterState {
         };
         self.restart_condition(service).restarts(task.status.state == TaskState::Complete)
             && !matches!(task.status.cause, Some(Cause::GaveUp { .. }))
-            && (task.attempt < BROKEN_AFTER || has_run_long)
+            && (is_worth_waiting_for(service, task) || has_run_long)
     }
 }
 
@@ -72,9 +73,14 @@ fn has_worked(task: &Task) -> bool {
     }
 }
 
-fn may_come_up(task: &Task) -> bool {
+/// However often an update fails, connections wait if the planner can bring the earlier version back.
+fn is_worth_waiting_for(service: &Service, task: &Task) -> bool {
+    task.attempt < BROKEN_AFTER || task.past.can_fall_back || service.rollout.on_trial
+}
+
+fn may_come_up(service: &Service, task: &Task) -> bool {
     !task.status.has_come_up()
-        && task.attempt < BROKEN_AFTER
-        && task.status.health != Health::Unhealthy
+        && is_worth_waiting_for(service, task)
+        && (task.status.health != Health::Unhealthy || task.past.can_fall_back)
         && !matches!(task.status.cause, Some(Cause::NoNode { .. } | Cause::VolumeMissing { .. }))
 }

@@ -44,7 +44,7 @@ impl ClusterState {
     }
 
     /// Whether one of the service's tasks has done its work and exited.
-    pub(super) fn has_completed(&self, id: &ServiceId) -> bool {
+    pub fn has_completed(&self, id: &ServiceId) -> bool {
         self.tasks_of(id).any(|task| task.status.state == TaskState::Complete && !task.status.was_signaled)
     }
 

@@ -56,6 +56,12 @@ pub struct Rollout {
     /// The earlier spec served a port that is still published, although its restart policy is also that of a one-shot.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub replaces_server: bool,
+    /// The latest version worked when the service was scaled to zero.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_worked: bool,
+    /// The update began at zero replicas, from a version that had worked, and is not complete in any yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_untried: bool,
     #[serde(skip_serializing_if = "super::is_default")]
     pub retries: Retries,
 }
@@ -103,7 +109,7 @@ impl Rollout {
 
     /// Whether the planner has yet to record that the update is complete.
     pub fn is_provisional(&self) -> bool {
-        self.on_trial || self.keeps_earlier
+        self.on_trial || self.keeps_earlier || self.is_untried
     }
 
     /// Whether the last change was a rollback, automatic or manual, rather than an update.

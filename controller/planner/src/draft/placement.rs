@@ -244,6 +244,10 @@ impl Draft {
     pub(crate) fn explain_unplaced(&mut self) {
         for group in std::mem::take(&mut self.unplaced).chunk_by(Unplaced::is_like) {
             let (service, slot, version) = group[0].parts();
+            // A rollback in this pass may have removed the version, and has asked for another pass.
+            if self.state.services.get(&service.id).is_none_or(|current| !current.specs.contains_key(&version)) {
+                continue;
+            }
             let are_alike = self.are_replicas_alike(service, slot, version) && !partner::shares(service);
             // Dependencies and the brake treat a replica differently once it has had a node.
             let history_matters = !service.spec.depends_on.is_empty() || self.state.brake.is_some();

@@ -18,7 +18,7 @@ pub(super) fn is_safe_after(state: &ClusterState, service: &Service, last: &Task
     let (Some(earlier), Some(spec)) = (&service.rollout.earlier, state.task_spec(&last.task)) else { return false };
     let task = &last.task;
     if matches!(task.desired, Desired::Stop(StopReason::Requested | StopReason::ScaledDown | StopReason::Removed)) {
-        return false;
+        return is_safe_in_new_slot(service);
     }
     if **spec == earlier.spec.task {
         return task.status.state != TaskState::Complete
@@ -28,6 +28,13 @@ pub(super) fn is_safe_after(state: &ClusterState, service: &Service, last: &Task
     let was_interrupted = history::exit(task) == Some(Exit::Interrupted) || task.status.state == TaskState::Orphaned;
     let may_have_lasted = last.success == Success::Lasted || was_interrupted && task.status.started.is_some();
     task.past.can_fall_back && !may_have_lasted && !may_have_migrated(service, &earlier.spec.task, spec, task)
+}
+
+/// An update that began at zero replicas can go back in any slot. Nothing shows whether it has run there before, so it
+/// must be unable to migrate data.
+pub(crate) fn is_safe_in_new_slot(service: &Service) -> bool {
+    let Some(earlier) = &service.rollout.earlier else { return false };
+    service.rollout.is_untried && !can_migrate(service, &earlier.spec.task, service.task_spec())
 }
 
 fn may_have_migrated(service: &Service, earlier: &TaskSpec, spec: &TaskSpec, task: &Task) -> bool {

@@ -14,6 +14,11 @@ use crate::clock::Clock;
 /// Two crashes in a row are a crash loop if the tasks were up for less than this.
 const SHORT_RUN: Duration = Duration::from_secs(180);
 
+/// A program that exits is restarted for this long before it counts as broken. New connections wait a little longer.
+const RETRY_TIME: Duration = Duration::from_secs(25);
+/// What an attempt takes besides its program's run.
+const ATTEMPT_OVERHEAD: Duration = Duration::from_millis(250);
+
 /// After this many consecutive failures on one node, a replica tries another.
 const FAILURES_PER_NODE: usize = 3;
 
@@ -93,6 +98,31 @@ pub(super) fn recovery_time(state: &ClusterState, service: &Service, task: &Task
     let longest = crashed.next()?.max(crashed.next()?);
     let needed = SHORT_RUN.min(longest * 2);
     (longest < SHORT_RUN && interrupted.is_none_or(|uptime| uptime < needed)).then_some(needed)
+}
+
+/// A shell exits with these codes if it cannot run its command.
+pub(super) fn cannot_run(failed: &Task) -> bool {
+    matches!(failed.status.cause, Some(Cause::Exited { code: 126 | 127 }))
+}
+
+/// Whether further attempts after this failed task are unlikely to help, or would not end in time. `reserve` is the part
+/// of the time that the earlier version needs for its start.
+pub(super) fn has_tried_enough(service: &Service, failed: &Task, reserve: Duration) -> bool {
+    let status = &failed.status;
+    let Some(run) = status.finished.zip(status.started).map(|(end, start)| end.since(start)) else { return true };
+    // An unhealthy task has had its start allowance.
+    if cannot_run(failed) || matches!(status.cause, Some(Cause::Unhealthy { .. })) {
+        return true;
+    }
+    let mut end_of_next = run + reserve;
+    for failures in 1..=failed.total_restarts().saturating_add(1) {
+        end_of_next =
+            end_of_next.saturating_add(service.spec.restart.backoff(failures, false) + ATTEMPT_OVERHEAD + run);
+        if end_of_next > RETRY_TIME {
+            return true;
+        }
+    }
+    false
 }
 
 /// If the slot should try another node: the nodes of its consecutive failures, oldest first.

@@ -2,128 +2,181 @@
 //!
 //! A new version often needs the new version of its API or its migration, whether or not it has `depends_on`.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::Duration};
 
 use roster_controller_core::{
     protocol::CONVERGENCE,
     state::{ClusterState, Service},
 };
 use roster_model::{
+    cause::Cause,
     id::{ServiceId, ServiceName},
     spec::RestartCondition,
-    task::TaskState,
+    task::{Task, TaskState},
 };
 
 use super::{
     condition::ReplicaCondition,
     desired_slots::DesiredSlots,
+    history,
     record::TaskRecord,
     restart::sibling,
     update::{Update, UpdatePhase, Verdict},
 };
 use crate::clock::Clock;
 
+/// How long a new service or a dependency may be unusable after it is up, if it has no probe that would show that.
+const START_WITHOUT_PROBE: Duration = Duration::from_secs(30);
+
+/// Limits the wait for a service that never finishes. With the default backoff, these take about five minutes.
+const MAX_RESTARTS_FOR_PEERS: u32 = 11;
+
 /// How far another service is with its latest spec. The least of its replicas counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Progress {
-    Stuck,
+    /// It is of no use to others, and nothing says that this will change: it has failed, or it listens nowhere.
+    Unusable,
+    /// It is being replaced, or runs to completion.
     Updating,
-    /// It looks like a migration, but may never exit.
-    Running,
-    /// It has been up or complete for this long.
+    /// It is up, and will count as usable this soon.
+    Settling(Reverse<Duration>),
+    /// It has been usable for this long.
     Finished(Duration),
 }
 
-/// The services that may have caused this failure, because they had not finished updating when the task started.
+/// The services that may have caused this failure, because they were not usable when the task started.
+fn possible_causes<'a>(
+    state: &'a ClusterState,
+    service: &'a Service,
+    failed: &TaskRecord,
+    clock: &Clock,
+) -> Vec<(&'a ServiceName, Progress)> {
+    let status = &failed.task.status;
+    let Some(started) = status.started.filter(|_| state.controllers_support(CONVERGENCE)) else { return Vec::new() };
+    let since_start = failed.age + status.finished.unwrap_or(started).since(started);
+    let mut causes = Vec::new();
+    for peer in state.stack_services(&service.id).filter(|peer| peer.id != service.id && peer.is_applied()) {
+        let progress = progress(state, service, peer, clock);
+        let is_possible_cause = match progress {
+            Progress::Unusable => peer.spec_version >= service.spec_version,
+            Progress::Updating | Progress::Settling(_) => true,
+            Progress::Finished(time) => time < since_start,
+        };
+        if is_possible_cause
+            && !service.rollout.retries.finished_peers.contains(&peer.id.name)
+            && !dependencies(state, peer).contains(&service.id.name)
+        {
+            causes.push((&peer.id.name, progress));
+        }
+    }
+    causes
+}
+
+/// The services after whose update a failed one is retried.
 pub(super) fn awaited(
     state: &ClusterState,
     service: &Service,
     failed: &TaskRecord,
     clock: &Clock,
 ) -> BTreeSet<ServiceName> {
-    let status = &failed.task.status;
-    let Some(started) = status.started.filter(|_| state.controllers_support(CONVERGENCE)) else {
-        return BTreeSet::new();
-    };
-    let since_start = failed.age + status.finished.unwrap_or(started).since(started);
-    let mut names = BTreeSet::new();
-    for peer in state.stack_services(&service.id).filter(|peer| peer.id != service.id && peer.is_applied()) {
-        let is_same_apply = peer.spec_version >= service.spec_version;
-        let is_awaited = match progress(state, peer, clock) {
-            Progress::Updating => true,
-            Progress::Stuck | Progress::Running => is_same_apply,
-            Progress::Finished(time) if is_same_apply => time < since_start + peer.update_policy().monitor,
-            Progress::Finished(time) => time < since_start,
-        };
-        if is_awaited
-            && !service.rollout.retries.finished_peers.contains(&peer.id.name)
-            && !dependencies(state, peer).contains(&service.id.name)
-        {
-            names.insert(peer.id.name.clone());
-        }
+    possible_causes(state, service, failed, clock).into_iter().map(|(name, _)| name.clone()).collect()
+}
+
+/// Whether another attempt may succeed, because a service that was not usable for this one is, or will be.
+pub(super) fn may_help(state: &ClusterState, service: &Service, failed: &TaskRecord, clock: &Clock) -> bool {
+    if history::cannot_run(&failed.task) || failed.task.total_restarts() >= MAX_RESTARTS_FOR_PEERS {
+        return false;
     }
-    names
+    possible_causes(state, service, failed, clock).into_iter().any(|(_, progress)| match progress {
+        Progress::Unusable => false,
+        Progress::Updating | Progress::Settling(_) => true,
+        // A task that still runs could have used the service by now.
+        Progress::Finished(_) => failed.task.status.state.is_terminal(),
+    })
+}
+
+/// How soon the next of the service's peers counts as usable.
+pub(crate) fn settles_in(state: &ClusterState, service: &Service, clock: &Clock) -> Option<Duration> {
+    let peers = state.stack_services(&service.id).filter(|peer| peer.id != service.id && peer.is_applied());
+    let time_left = |peer: &Arc<Service>| match progress(state, service, peer, clock) {
+        Progress::Settling(Reverse(left)) => Some(left),
+        _ => None,
+    };
+    peers.filter_map(time_left).min()
 }
 
 /// The verdict on an update that is held as failed.
 pub(super) fn verdict(state: &ClusterState, service: &Service, update: &Update, clock: &Clock) -> Verdict {
-    let (mut finished, mut is_running) = (BTreeSet::new(), false);
+    let mut finished = BTreeSet::new();
     for name in service.rollout.retries.awaited_peers.iter().filter(|_| service.rollout.paused.is_none()) {
         let Some(peer) = state.services.get(&sibling(service, name)) else { continue };
-        let monitor = peer.update_policy().monitor;
-        match progress(state, peer, clock) {
-            Progress::Stuck => {}
-            Progress::Updating => return Verdict::AwaitPeers(None),
-            Progress::Running => is_running = true,
-            Progress::Finished(time) if time < monitor => return Verdict::AwaitPeers(Some(monitor - time)),
+        match progress(state, service, peer, clock) {
+            Progress::Unusable => {}
+            Progress::Updating | Progress::Settling(_) => return Verdict::AwaitPeers,
             Progress::Finished(_) => _ = finished.insert(name.clone()),
         }
     }
-    if finished.is_empty() && !is_running {
+    if finished.is_empty() {
         Verdict::Held
-    } else if finished.is_empty() || !update.failures.is_empty() {
+    } else if !update.failures.is_empty() {
         // A failed task that has not been replaced yet would fail the retry too.
-        Verdict::AwaitPeers(None)
+        Verdict::AwaitPeers
     } else {
         Verdict::Retry(finished)
     }
 }
 
-fn progress(state: &ClusterState, peer: &Service, clock: &Clock) -> Progress {
+fn progress(state: &ClusterState, service: &Service, peer: &Service, clock: &Clock) -> Progress {
     let wanted = DesiredSlots::of(state, peer, clock);
     if peer.stopped || peer.runs.is_some() || wanted.count() == 0 {
         return Progress::Finished(Duration::MAX);
     }
     let update = Update::new(state, peer, &wanted, clock);
-    let is_stuck = peer.rollout.is_held() || update.phase == UpdatePhase::Failed;
-    // What had to be stopped for its update is a worker, whatever its restart policy.
-    let is_worker =
-        state.tasks_of(&peer.id).any(|task| task.status.state == TaskState::Shutdown && task.status.started.is_some());
-    let runs_once = peer.spec.is_job()
-        || state.runs_to_completion(&peer.id)
-        || peer.spec.restart.condition != RestartCondition::Always && !is_worker;
-    let mut least = if update.replicas.len() < wanted.count() as usize {
-        Progress::Updating
-    } else {
-        Progress::Finished(Duration::MAX)
-    };
+    let has_had_attempts = |failed: &Arc<Task>| history::has_tried_enough(peer, failed, Duration::ZERO);
+    let is_stuck =
+        peer.rollout.is_held() || update.phase == UpdatePhase::Failed && update.failures.values().any(has_had_attempts);
+    let is_related = peer.spec_version >= service.spec_version || service.spec.depends_on.contains_key(&peer.id.name);
+    let may_be_migration = is_related && runs_once(state, peer);
+    // Only an update can be given up too early. A first deployment just keeps restarting.
+    let may_start_unseen = service.rollout.earlier.is_some()
+        && is_related
+        && (peer.rollout.earlier.is_none() || service.spec.depends_on.contains_key(&peer.id.name));
+    let has_all_replicas = update.replicas.len() == wanted.count() as usize;
+    let mut least = if has_all_replicas { Progress::Finished(Duration::MAX) } else { Progress::Updating };
     for TaskRecord { task, condition, age, .. } in update.replicas.iter().map(|replica| &replica.serving) {
         let is_latest = task.spec_version == peer.spec_version;
-        let serves =
-            task.status.is_confirmed() || task.status.listeners.as_ref().is_some_and(|listeners| listeners.any);
+        let is_unproven = condition.is_up() && !task.status.is_confirmed();
+        let listens = task.status.listeners.as_ref().map(|listeners| listeners.any);
+        let settling_time =
+            if is_unproven && may_start_unseen { START_WITHOUT_PROBE } else { peer.update_policy().monitor };
+        let has_failed = task.status.was_ready || *condition == ReplicaCondition::Abandoned;
         least = least.min(match condition {
-            ReplicaCondition::Lost | ReplicaCondition::Unplaced => Progress::Stuck,
-            _ if is_latest && condition.is_up() && runs_once && !serves => Progress::Running,
-            _ if is_latest && (condition.is_up() || *condition == ReplicaCondition::Completed) => {
-                Progress::Finished(*age)
+            ReplicaCondition::Lost | ReplicaCondition::Unplaced => Progress::Unusable,
+            _ if !is_latest || !condition.is_up() && *condition != ReplicaCondition::Completed => {
+                // The dependency that it waits for is judged on its own.
+                let is_blocked = matches!(task.status.cause, Some(Cause::Dependencies { .. }));
+                if is_stuck || is_blocked || is_latest && has_failed { Progress::Unusable } else { Progress::Updating }
             }
-            _ if is_stuck || is_latest && (task.status.was_ready || *condition == ReplicaCondition::Abandoned) => {
-                Progress::Stuck
+            _ if is_unproven && may_be_migration && listens != Some(true) => Progress::Updating,
+            _ if *age < settling_time && (is_related || listens != Some(false)) => {
+                Progress::Settling(Reverse(settling_time - *age))
             }
-            _ => Progress::Updating,
+            _ if is_unproven && listens == Some(false) => Progress::Unusable,
+            _ => Progress::Finished(age.saturating_sub(settling_time)),
         });
     }
     least
+}
+
+/// Workers have these restart policies too, but have not completed before, and had to be stopped for their updates.
+fn runs_once(state: &ClusterState, peer: &Service) -> bool {
+    let was_stopped = |task: &Arc<Task>| task.status.state == TaskState::Shutdown && task.status.started.is_some();
+    match peer.spec.restart.condition {
+        _ if peer.spec.is_job() || state.runs_to_completion(&peer.id) => true,
+        RestartCondition::Never => !state.tasks_of(&peer.id).any(was_stopped),
+        RestartCondition::OnFailure => state.has_completed(&peer.id),
+        RestartCondition::Always => false,
+    }
 }
 
 /// The service's direct and transitive dependencies.

@@ -173,6 +173,11 @@ impl TaskRecord {
             was_stable,
             was_broken: task.past.was_broken && !was_stable,
             can_fall_back: false,
+            interrupted_starts: match &task.status.cause {
+                _ if task.status.health == Health::Healthy || task.status.healthy_for.is_some() => 0,
+                Some(Cause::Unhealthy { .. }) if is_restart => task.past.interrupted_starts.saturating_add(1),
+                _ => task.past.interrupted_starts,
+            },
         }
     }
 

@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use roster_controller_core::{
-    protocol::{FALLBACK, PAST_RUNS},
+    protocol::{FALLBACK, HEALTH_REPAIRS, PAST_RUNS},
     state::{ClusterState, Service},
 };
 use roster_model::{
@@ -147,7 +147,9 @@ pub(crate) fn past_runs(
     let continues = last.spec_version == version && state.controllers_support(PAST_RUNS);
     let last = TaskRecord::new(state, service, last, clock);
     let can_fall_back = state.controllers_support(FALLBACK) && fallback::is_safe_after(state, service, &last);
-    PastRuns { can_fall_back, ..if continues { last.past_runs(clock) } else { PastRuns::default() } }
+    let past = if continues { last.past_runs(clock) } else { PastRuns::default() };
+    let interrupted_starts = if state.controllers_support(HEALTH_REPAIRS) { past.interrupted_starts } else { 0 };
+    PastRuns { can_fall_back, interrupted_starts, ..past }
 }
 
 /// What only an earlier spec uses can be removed while no task runs that spec, as in a stopped service.

@@ -66,8 +66,8 @@ pub(crate) enum Verdict {
     },
     /// It is on hold until a user retries it.
     Held,
-    /// It is on hold until other services have been updated, which may take only this much time.
-    AwaitPeers(Option<Duration>),
+    /// It is on hold until other services have been updated.
+    AwaitPeers,
     /// These services have been updated since it failed.
     Retry(BTreeSet<ServiceName>),
 }
@@ -80,7 +80,7 @@ impl Verdict {
     pub(crate) fn awaits_retry(&self) -> bool {
         match self {
             Self::Hold { awaited_peers, .. } => !awaited_peers.is_empty(),
-            verdict => matches!(verdict, Self::AwaitPeers(_) | Self::Retry(_)),
+            verdict => matches!(verdict, Self::AwaitPeers | Self::Retry(_)),
         }
     }
 }
@@ -98,7 +98,7 @@ pub(crate) struct Update {
     /// The failing replicas that the update does not wait for: those broken before, and those that its policy tolerates.
     pub(crate) skipped: BTreeSet<Slot>,
     /// A replica has been up with the latest version for the monitor period.
-    pub(super) has_lasted: bool,
+    pub(crate) has_lasted: bool,
     /// The wanted replicas that have had a task, in order.
     pub(crate) replicas: Vec<Replica>,
 }

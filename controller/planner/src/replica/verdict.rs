@@ -5,7 +5,7 @@
 //!
 //! | the update | verdict |
 //! |---|---|
-//! | is on trial, and has failed | `RollBack` |
+//! | is on trial, and has failed after its attempts, with no other service to wait for | `RollBack` |
 //! | is held as failed | `Retry`, `AwaitPeers` or `Held`: see [`peers`] |
 //! | has failed conclusively and left no replica up, and going back is safe | `Hold` |
 //! | has used up its attempts while other services were being updated | `Hold` |
@@ -14,7 +14,7 @@
 //! | has failed, and has never worked or cannot continue | `Failing` |
 //! | otherwise | `Continue` |
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use roster_controller_core::{
     protocol::{FALLBACK, HELD_FAILURES, SAFE_UPDATES},
@@ -28,9 +28,10 @@ use roster_model::{
 };
 
 use super::{
+    condition::ReplicaCondition,
     desired_slots::DesiredSlots,
     fallback,
-    history::Failures,
+    history::{self, Failures},
     peers,
     record::{Replica, Success, TaskRecord},
     restart::{self, Restart},
@@ -39,10 +40,35 @@ use super::{
 };
 use crate::{clock::Clock, locality::placement};
 
+/// How long the end of a start allowance is reported to clients as a failure.
+const REPORT_TIME: Duration = Duration::from_secs(15);
+
 /// The records of the service's replicas, and the verdict on its update.
 pub(crate) fn judge(state: &ClusterState, service: &Service, wanted: &DesiredSlots, clock: &Clock) -> Update {
     let update = Update::new(state, service, wanted, clock);
-    Update { verdict: Evidence { state, service, wanted, update: &update, clock }.verdict(), ..update }
+    let evidence = Evidence::new(state, service, wanted, &update, clock);
+    let verdict = evidence.verdict();
+    let verdict = evidence.reason_to_roll_back(&verdict).map_or(verdict, Verdict::RollBack);
+    Update { verdict, ..update }
+}
+
+/// Whether a client should stop waiting: a replica has had its attempts with the latest version, and no other service
+/// explains its failure. It is false again while a further attempt runs.
+pub(crate) fn has_failed(
+    state: &ClusterState,
+    service: &Service,
+    wanted: &DesiredSlots,
+    update: &Update,
+    clock: &Clock,
+) -> bool {
+    if matches!(update.verdict, Verdict::Held) {
+        let mut conditions = update.replicas.iter().map(|replica| replica.newest.condition);
+        return !conditions
+            .any(|condition| matches!(condition, ReplicaCondition::Starting | ReplicaCondition::Stopping));
+    }
+    let evidence = Evidence::new(state, service, wanted, update, clock);
+    let failures = update.replicas.iter().filter_map(|replica| evidence.reported_failure(replica));
+    failures.min_by_key(|failed| failed.age).is_some_and(|failed| evidence.is_unexplained(&failed))
 }
 
 /// Whether the service's latest spec has come up, and has not failed its update.
@@ -65,15 +91,87 @@ struct Evidence<'a> {
     wanted: &'a DesiredSlots,
     update: &'a Update,
     clock: &'a Clock,
+    /// No replica is up.
+    is_outage: bool,
 }
 
-impl Evidence<'_> {
-    fn verdict(self) -> Verdict {
-        let Self { state, service, wanted, update, clock } = self;
-        let failure = update.failures.values().next().filter(|_| update.phase == UpdatePhase::Failed);
-        if let Some(task) = failure.filter(|_| can_roll_back(state, service)) {
-            return Verdict::RollBack(Arc::clone(task));
+impl<'a> Evidence<'a> {
+    fn new(
+        state: &'a ClusterState,
+        service: &'a Service,
+        wanted: &'a DesiredSlots,
+        update: &'a Update,
+        clock: &'a Clock,
+    ) -> Self {
+        let is_outage = !update.replicas.iter().any(|replica| replica.condition().is_up());
+        Self { state, service, wanted, update, clock, is_outage }
+    }
+
+    /// The failed task for which an update on trial is rolled back, instead of what `verdict` says.
+    fn reason_to_roll_back(self, verdict: &Verdict) -> Option<Arc<Task>> {
+        let Self { state, service, update, clock, .. } = self;
+        if !can_roll_back(state, service) {
+            return None;
         }
+        let has_awaited_peers = !service.rollout.retries.awaited_peers.is_empty() && service.rollout.paused.is_none();
+        if matches!(verdict, Verdict::Held) && has_awaited_peers {
+            // Its replicas have gone back already.
+            let tasks = state.tasks_of(&service.id).filter(|task| task.spec_version == service.spec_version);
+            return tasks.max_by_key(|task| (task.status.state == TaskState::Failed, task.created)).cloned();
+        }
+        if update.phase != UpdatePhase::Failed {
+            return None;
+        }
+        let failures = update.failures.values().map(|task| TaskRecord::new(state, service, task, clock));
+        let has_lasted = |failed: &TaskRecord| failed.success == Success::Lasted;
+        let is_held = matches!(verdict, Verdict::Hold { .. } | Verdict::Held);
+        let failed = failures
+            .filter(|failed| is_held || has_lasted(failed) || self.has_tried_enough(&failed.task))
+            .min_by_key(|failed| (!has_lasted(failed), failed.age))?;
+        let is_decisive = match verdict {
+            Verdict::Hold { awaited_peers, .. } => {
+                awaited_peers.is_empty() || !peers::may_help(state, service, &failed, clock)
+            }
+            Verdict::AwaitPeers | Verdict::Retry(_) => false,
+            _ => is_held || has_lasted(&failed) || self.is_unexplained(&failed),
+        };
+        is_decisive.then_some(failed.task)
+    }
+
+    /// The replica's last failure, if it has had its attempts and no other is in progress.
+    fn reported_failure(self, Replica { newest, failure, .. }: &Replica) -> Option<TaskRecord> {
+        let failure = failure.as_ref().filter(|_| newest.task.desired == Desired::Run)?;
+        let failed = TaskRecord::new(self.state, self.service, failure, self.clock);
+        // The restart after the end of a start allowance is immediate, so clients could miss that state.
+        let is_recent = matches!(failure.status.cause, Some(Cause::Unhealthy { .. })) && failed.age < REPORT_TIME;
+        let has_expired = failure.status.healthy_for.is_none() && (!failure.status.state.is_terminal() || is_recent);
+        let has_no_backoff = self.service.spec.restart.delay == Some(Duration::ZERO) && !newest.condition.is_up();
+        let is_backing_off = has_no_backoff || newest.task.node.is_none() && newest.task.not_before.is_some();
+        let is_reported = if has_expired {
+            self.update.verdict.is_failure() || failed.failures == Failures::Several
+        } else {
+            (is_backing_off || failure.id == newest.task.id) && failed.failures == Failures::Several
+        };
+        (is_reported && self.has_tried_enough(failure) || self.is_last(&newest.task)).then_some(failed)
+    }
+
+    /// Whether no attempt follows this failure that another service's update could help.
+    fn is_unexplained(self, failed: &TaskRecord) -> bool {
+        self.is_last(&failed.task) || !peers::may_help(self.state, self.service, failed, self.clock)
+    }
+
+    /// If no replica is up, the earlier version must still be able to start while new connections wait. However long
+    /// that takes, a first exit is followed by another attempt.
+    fn has_tried_enough(self, failed: &Task) -> bool {
+        let earlier_start = failed.predecessor.as_ref().and_then(|predecessor| predecessor.listeners.start_time);
+        let can_go_back = failed.past.can_fall_back || self.service.rollout.on_trial;
+        let reserve = earlier_start.filter(|_| can_go_back && self.is_outage && failed.attempt > 0).unwrap_or_default();
+        history::has_tried_enough(self.service, failed, reserve) || self.is_last(failed)
+    }
+
+    fn verdict(self) -> Verdict {
+        let Self { state, service, wanted, update, clock, .. } = self;
+        let failure = update.failures.values().next().filter(|_| update.phase == UpdatePhase::Failed);
         let Some(earlier) = service.rollout.earlier.as_ref().filter(|_| !service.spec.is_job()) else {
             return Verdict::Continue;
         };
@@ -94,7 +192,7 @@ impl Evidence<'_> {
             return Verdict::SecondWriter { volume: volume.clone(), writer: writer.clone() };
         }
         if !update.has_lasted
-            && self.is_outage()
+            && self.is_outage
             && fallback::can_migrate(service, &earlier.spec.task, service.task_spec())
         {
             return Verdict::MayHaveMigrated;
@@ -106,10 +204,6 @@ impl Evidence<'_> {
         let is_blocking =
             updated.len() < wanted.count() as usize && updated.iter().any(|record| record.condition.is_crash_looping());
         if is_blocking || update.working_replicas(service) == 0 { Verdict::Failing } else { Verdict::Continue }
-    }
-
-    fn is_outage(self) -> bool {
-        !self.update.replicas.iter().any(|replica| replica.condition().is_up())
     }
 
     fn hold_for_fallback(self) -> Option<Verdict> {
@@ -125,24 +219,23 @@ impl Evidence<'_> {
         let failed = failing.filter_map(|replica| self.conclusive_failure(replica)).min_by_key(|failed| failed.age)?;
         // While other replicas serve, the restart policy does the retrying.
         let needs_retry = self.is_last(&failed.task) && service.update_policy().order == UpdateOrder::StopFirst;
-        if !self.is_outage() && !needs_retry {
+        if !self.is_outage && !needs_retry {
             return None;
         }
         let awaited_peers = peers::awaited(state, service, &failed, clock);
-        (self.is_outage() || !awaited_peers.is_empty())
+        (self.is_outage || !awaited_peers.is_empty())
             .then(|| Verdict::Hold { failure: Some(restart::original(&failed.task)), awaited_peers })
     }
 
-    /// The replica's last failure, if it justifies going back. One exit may be an accident, so it takes a second unless
-    /// none follows. The next attempt may already be waiting or starting, if another replica was up until now.
+    /// The replica's last failure, if it justifies going back. Exits may be due to a lease or a late dependency, so the
+    /// restart policy gets its attempts. The next may already be waiting or starting, if another replica was up until now.
     fn conclusive_failure(self, replica: &Replica) -> Option<TaskRecord> {
         let failed = TaskRecord::new(self.state, self.service, replica.failure.as_ref()?, self.clock);
         let (newest, status) = (&replica.newest.task, &failed.task.status);
-        // A user's retry of a replica that had used up its attempts is judged by its own result.
+        // A user's retry is judged by its own result.
         if failed.task.id != newest.id
             && let Some(last) = newest.replaces.as_ref().and_then(|last| self.state.tasks.get(last))
             && last.desired == Desired::Stop(StopReason::Restarted)
-            && matches!(last.status.cause, Some(Cause::GaveUp { .. }))
         {
             return None;
         }
@@ -152,8 +245,8 @@ impl Evidence<'_> {
         let has_data = self.service.has_image_volumes || self.service.spec.task.has_writable_data();
         let may_be_recovering = has_data && newest.status.state == TaskState::Running && (has_exited || was_unhealthy);
         let is_first_exit = has_exited && !was_unhealthy && failed.failures == Failures::None;
-        (newest.desired == Desired::Run && !may_be_recovering && (!is_first_exit || self.is_last(newest)))
-            .then_some(failed)
+        let has_had_attempts = !is_first_exit && self.has_tried_enough(&failed.task) || self.is_last(newest);
+        (newest.desired == Desired::Run && !may_be_recovering && has_had_attempts).then_some(failed)
     }
 
     /// Whether the task has terminated, and is not restarted.
@@ -165,7 +258,7 @@ impl Evidence<'_> {
     /// Without its failing tasks, an update would take the next replica. With start-first, they are in the way of an older
     /// task that must restart.
     fn hold_for_lost_tasks(self) -> Option<Verdict> {
-        let Self { state, service, wanted, update, clock } = self;
+        let Self { state, service, wanted, update, clock, .. } = self;
         let surplus: Vec<_> = state.slots_of(&service.id).filter(|slot| !wanted.contains(slot)).cloned().collect();
         let surplus = Replica::all(state, service, &surplus, clock);
         if let Some(replica) = self.untolerated_failures(&surplus).first()

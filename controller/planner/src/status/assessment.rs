@@ -4,17 +4,29 @@ use std::{collections::BTreeSet, time::Duration};
 
 use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
+    cause::Cause,
     collect::CollectBTree,
     id::{ServiceName, StackName},
     service_state::{Assessment, Problem},
+    units::HumanDuration,
 };
 
 use crate::{
     clock::Clock,
     locality::placement,
-    replica::{condition::ReplicaCondition, desired_slots::DesiredSlots, record::TaskRecord, update::Update, verdict},
+    replica::{
+        condition::ReplicaCondition,
+        desired_slots::DesiredSlots,
+        impaired::{self, Decision},
+        record::{Replica, TaskRecord},
+        update::Update,
+        verdict,
+    },
     wait::Wait,
 };
+
+/// Limits the size of a large service's status. `rctl ps` lists all unhealthy replicas.
+const MAX_RESTART_WARNINGS: usize = 10;
 
 /// `wait` is what the service's rollout waits for.
 pub(crate) fn assess(
@@ -23,17 +35,32 @@ pub(crate) fn assess(
     wanted: &DesiredSlots,
     update: &Update,
     wait: Option<&Wait>,
+    clock: &Clock,
 ) -> Assessment {
-    let mut assessment = Assessment { is_provisional: service.rollout.is_provisional(), ..Assessment::default() };
+    let is_untried = service.rollout.is_untried && wanted.count() == 0;
+    let is_provisional = service.rollout.is_provisional() && !is_untried;
+    let mut assessment = Assessment { is_provisional, ..Assessment::default() };
     for replica in &update.replicas {
         assessment.problem = assessment.problem.max(replica.serving.problem(state));
         assessment.stable_in = assessment.stable_in.max(stable_in(service, &replica.serving));
     }
-    assessment.problem = assessment.problem.max(match wait {
+    let obstacle = match wait {
         Some(Wait::Room(_)) => Some(Problem::Unschedulable),
         Some(Wait::FailedPreparation { failure, .. }) if !failure.is_transient => Some(Problem::UpdateFailed),
         _ => None,
-    });
+    };
+    let lacks_image =
+        |replica: &Replica| matches!(replica.newest.task.status.cause, Some(Cause::ImageUnavailable { .. }));
+    let cannot_start = obstacle.is_some()
+        || assessment.problem == Some(Problem::Unschedulable)
+        || update.replicas.iter().any(lacks_image);
+    assessment.has_failed = Some(cannot_start || verdict::has_failed(state, service, wanted, update, clock));
+    assessment.problem = assessment.problem.max(obstacle);
+    let decisions = impaired::decide(state, service, clock);
+    assessment.health_warnings = decisions.iter().filter_map(restart_warning).take(MAX_RESTART_WARNINGS).collect();
+    if is_untried {
+        assessment.health_warnings.push(format!("{} has no replicas, so its new version is untried", service.id));
+    }
     if service.rollout.earlier.is_some() && !service.spec.is_job() {
         assessment.is_monitored =
             update.working_replicas(service) < wanted.count() as usize || assessment.is_provisional;
@@ -44,6 +71,16 @@ pub(crate) fn assess(
     assessment.awaits_retry = update.verdict.awaits_retry();
     assessment.is_starting = update.replicas.iter().any(|replica| replica.may_be_migrating(state, service));
     assessment
+}
+
+fn restart_warning(Decision { task, restart_in, follows, .. }: &Decision) -> Option<String> {
+    let left = HumanDuration(Duration::from_secs(restart_in.as_ref()?.as_secs().max(1)));
+    let reason = match follows {
+        Some(first) => format!("it waits to see whether {} comes up and stays healthy", first.name()),
+        None => "it may only be overloaded".to_owned(),
+    };
+    let name = format!("{}/{}", task.service.stack, task.name());
+    Some(format!("{name} is unhealthy, and is restarted within {left}: {reason}. `rctl restart {name}` does it now"))
 }
 
 /// How much longer a command waits before it reports the replica as working.

@@ -59,7 +59,7 @@ impl ServiceViews {
         view.waits = waits(service, &wanted, &update, &decision);
         if !service.awaits_run() {
             let Decision { wait, blocked, .. } = decision;
-            view.assessment = assess(&draft.state, service, &wanted, &update, wait.as_ref());
+            view.assessment = assess(&draft.state, service, &wanted, &update, wait.as_ref(), &draft.clock);
             view.assessment.blocked_moves = drain::blocked(draft, service);
             if !blocked.is_empty() {
                 view.assessment.blocked_update =

@@ -114,15 +114,18 @@ fn retire(draft: &mut Draft) {
 
 fn superfluous(state: &ClusterState, service: &Service, slot: &Slot, wanted: bool) -> Vec<TaskId> {
     let mut tasks: Vec<&Arc<Task>> = state.tasks_in(&service.id, slot).collect();
-    let (mut kept, mut inspected) = (0, None);
+    let mut kept = 0;
+    // The task that can be inspected, and the one for whose successor connections wait.
+    let mut needed = [None; 2];
     if wanted {
         tasks.pop();
         kept = HISTORY;
-        inspected = state.kept_task(&service.id, slot).map(|task| &task.id);
+        needed = [state.kept_task(&service.id, slot), state.replaced_task(service, slot)];
     }
     tasks.retain(|task| task.status.state.is_terminal());
     tasks.truncate(tasks.len().saturating_sub(kept));
-    tasks.into_iter().map(|task| &task.id).filter(|task| Some(*task) != inspected).cloned().collect()
+    tasks.retain(|task| !needed.iter().flatten().any(|other| other.id == task.id));
+    tasks.into_iter().map(|task| task.id.clone()).collect()
 }
 
 #[cfg(test)]

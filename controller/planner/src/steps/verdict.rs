@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use roster_controller_core::{
-    protocol::SAFE_UPDATES,
+    protocol::{HEALTH_REPAIRS, SAFE_UPDATES},
     state::{ClusterState, Service, command::Change},
 };
 use roster_model::spec::{FileKind, UpdateOrder};
@@ -12,7 +12,8 @@ use crate::{
     draft::Draft,
     replica::{
         desired_slots::DesiredSlots,
-        impaired,
+        impaired::{self, Decision},
+        peers,
         restart::original,
         update::{UpdatePhase, Verdict},
         verdict::{can_roll_back, judge},
@@ -22,11 +23,15 @@ use crate::{
 
 /// Rolls back, holds or confirms the service's update. Returns the service after that change.
 pub(crate) fn reconcile(draft: &mut Draft, service: &Arc<Service>) -> Arc<Service> {
-    if service.rollout.earlier.is_none() || service.removing {
+    if service.removing || service.rollout.earlier.is_none() && service.replicas() != Some(0) {
         return Arc::clone(service);
     }
-    let (id, wanted) = (&service.id, DesiredSlots::of(&draft.state, service, &draft.clock));
-    if is_over(&draft.state, service, &wanted) || draft.full() {
+    let id = &service.id;
+    let wanted = DesiredSlots::of(&draft.state, service, &draft.clock);
+    mark_working(draft, service, &wanted);
+    let service = &Arc::clone(&draft.state.services[id]);
+    let awaits_first_run = service.rollout.is_untried && wanted.count() == 0;
+    if awaits_first_run || is_over(&draft.state, service, &wanted) || draft.full() {
         return Arc::clone(service);
     }
     let update = judge(&draft.state, service, &wanted, &draft.clock);
@@ -60,28 +65,50 @@ fn is_over(state: &ClusterState, service: &Service, wanted: &DesiredSlots) -> bo
         && state.tasks_of(&service.id).any(|task| state.is_up(task) && !task.is_stopped_for_replacement())
 }
 
-pub(crate) fn retry(draft: &mut Draft, service: &Service) {
-    if service.rollout.retries.awaited_peers.is_empty() || service.stopped || draft.full() {
+/// Retries or rolls back an update that has waited for other services, once this pass has reconciled those.
+pub(crate) fn after_peers(draft: &mut Draft, service: &Service) {
+    let awaits_peers = !service.rollout.retries.awaited_peers.is_empty();
+    if !awaits_peers && !service.rollout.on_trial || service.stopped || service.removing || draft.full() {
         return;
     }
-    match judge(&draft.state, service, &DesiredSlots::of(&draft.state, service, &draft.clock), &draft.clock).verdict {
+    let wanted = DesiredSlots::of(&draft.state, service, &draft.clock);
+    let update = judge(&draft.state, service, &wanted, &draft.clock);
+    if awaits_peers || update.phase == UpdatePhase::Failed {
+        peers::settles_in(&draft.state, service, &draft.clock).into_iter().for_each(|left| draft.wake_in(left));
+    }
+    match update.verdict {
         Verdict::Retry(finished_peers) => {
             draft.push(Change::RetryUpdate { service: service.id.clone(), finished_peers });
             // This pass has reconciled the slots under the hold.
             draft.wake_in(Duration::ZERO);
         }
-        Verdict::AwaitPeers(Some(left)) => draft.wake_in(left),
+        Verdict::RollBack(task) => {
+            draft.push(Change::RollBack { service: service.id.clone(), task: task.id.clone(), cause: original(&task) });
+            draft.wake_in(Duration::ZERO);
+        }
         _ => {}
     }
 }
 
 pub(crate) fn handle_impaired(draft: &mut Draft, service: &Service) {
-    let decision = impaired::decide(&draft.state, service, &draft.clock);
-    decision.changes_in.into_iter().for_each(|left| draft.wake_in(left));
-    for (task, handling) in decision.handlings {
-        if !draft.full() {
+    for Decision { task, handling, restart_in, .. } in impaired::decide(&draft.state, service, &draft.clock) {
+        restart_in.into_iter().for_each(|left| draft.wake_in(left));
+        if handling != task.status.handling && !draft.full() {
             draft.push(Change::HandleTask { task: task.id.clone(), handling });
         }
+    }
+}
+
+/// Remembers that the latest version works, before the service's last replicas are scaled away.
+fn mark_working(draft: &mut Draft, service: &Service, wanted: &DesiredSlots) {
+    if service.replicas() == Some(0)
+        && !service.rollout.has_worked
+        && !service.rollout.is_held()
+        && draft.state.controllers_support(HEALTH_REPAIRS)
+        && !draft.full()
+        && judge(&draft.state, service, wanted, &draft.clock).has_lasted
+    {
+        draft.push(Change::MarkWorking { service: service.id.clone() });
     }
 }
 

@@ -45,6 +45,7 @@
 //! image IMAGE downloading|missing|unreachable|present     what nodes find when they prepare it
 //! protocol N                             the only controller speaks this version
 //! volume NAME | events TEXT              its record; the events that contain the text
+//! warnings SERVICE | held SERVICE         its health warnings; whether new connections wait for a replica
 //! awaits SLOT                            the ports that its newest task must listen on
 //! tasks | addresses | view SERVICE | status SERVICE | why SERVICE | wake | preview SERVICE [KEY=VALUE]...
 //! ```
@@ -268,6 +269,14 @@ impl Stage {
             ("tasks", []) => self.tasks(),
             ("view", [name]) => self.view(name),
             ("status", [name]) => self.status(name),
+            ("warnings", [name]) => {
+                let view = self.world.view(name).expect("the service exists");
+                view.assessment.health_warnings.iter().for_each(|warning| self.say(warning));
+            }
+            ("held", [name]) => {
+                let is_held = !self.world.state.tasks_being_replaced(&service_id(name)).is_empty();
+                self.say(if is_held { "new connections wait" } else { "no connection waits" });
+            }
             ("why", [name]) => self.why(name),
             ("wake", []) => {
                 let wake = self.world.think().next_wake;
@@ -485,6 +494,7 @@ impl Stage {
             Change::HandleTask { task, handling } => format!("handle {}: {handling:?}", name(task)),
             Change::KeepEarlier { service } => format!("keep what the earlier version of {service} needs"),
             Change::ForgetPreparations { service } => format!("forget the preparations of {service}"),
+            Change::MarkWorking { service } => format!("mark {service} as working"),
             Change::Settle { service } => format!("settle {service}"),
             Change::ReleaseVolume { volume } => format!("release volume {volume}"),
             Change::Balanced { service } => format!("{service} is balanced"),

@@ -108,7 +108,7 @@ pub(super) async fn details(client: &Client, goal: &Goal, seen: &Seen, shown: &B
         } else if view.has_failed_permanently() && view.hold.is_none() {
             let _ = writeln!(out, "    `rctl restart {}` runs it again", view.id);
         }
-        for warning in &view.assessment.data_warnings {
+        for warning in view.assessment.health_warnings.iter().chain(&view.assessment.data_warnings) {
             let _ = writeln!(out, "    {}", clean(warning));
         }
         if view.assessment.blocked_update.is_some() {

@@ -33,6 +33,17 @@ impl TaskSpec {
         self.command == other.command && self.entrypoint == other.entrypoint
     }
 
+    /// Whether the program cannot tell the two apart, because they differ only in probes and published ports.
+    pub fn has_same_start(&self, other: &Self) -> bool {
+        let comparable = Self {
+            healthcheck: other.healthcheck.clone(),
+            readiness: other.readiness.clone(),
+            ports: other.ports.clone(),
+            ..self.clone()
+        };
+        comparable == *other
+    }
+
     /// Whether both have the same image, command and mounted code.
     pub fn has_same_program(&self, other: &Self) -> bool {
         self.image == other.image && self.has_same_command(other) && self.mounted_code() == other.mounted_code()

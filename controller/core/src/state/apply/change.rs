@@ -71,6 +71,7 @@ impl Edit<'_> {
             Change::KeepEarlier { service } => self.keep_earlier(service),
             Change::ForgetPreparations { service } => self.forget_preparations(service),
             Change::Settle { service } => self.settle(service),
+            Change::MarkWorking { service } => self.mark_working(service),
             Change::HoldUpdate { service, failure, awaited_peers } => {
                 self.hold_update(service, failure.as_ref(), awaited_peers)
             }

@@ -17,7 +17,7 @@ use roster_model::{
 
 use super::Edit;
 use crate::{
-    protocol::{CONVERGENCE, FALLBACK, LARGEST_MEMORY_USER, RESOURCE_CONDITIONS, SAFE_UPDATES},
+    protocol::{CONVERGENCE, FALLBACK, HEALTH_REPAIRS, LARGEST_MEMORY_USER, RESOURCE_CONDITIONS, SAFE_UPDATES},
     state::{
         ClusterState, Holder, MAX_LABEL_NAME, MAX_LABEL_VALUE, MAX_NODE_LABELS, MAX_NODES, Presence, Volume,
         command::Refusal,
@@ -350,7 +350,7 @@ impl Edit<'_> {
             impairment,
             handling: if impairment.is_some() { task.status.handling } else { Handling::default() },
             was_signaled: task.status.was_signaled,
-            killed_after: None,
+            killed_after: report.status.killed_after.filter(|_| self.state.controllers_support(HEALTH_REPAIRS)),
             unfinished_requests: 0,
             oom_kills,
             local_restarts,
@@ -435,6 +435,17 @@ impl Edit<'_> {
 
 /// The task's listeners after a report. They outlive its container, for its replacement.
 fn listeners(state: &ClusterState, task: &Task, reported: &TaskStatus) -> Option<Box<Listeners>> {
+    let mut listeners = reachable_listeners(state, task, reported)?;
+    if !state.controllers_support(HEALTH_REPAIRS) {
+        listeners.bound_ports.clear();
+    } else if let Some(observed) = reported.listeners.as_ref().filter(|_| listeners.bound_ports.is_empty()) {
+        // An agent before 0.7.0 has started the container.
+        listeners.bound_ports.clone_from(&observed.bound_ports);
+    }
+    Some(listeners)
+}
+
+fn reachable_listeners(state: &ClusterState, task: &Task, reported: &TaskStatus) -> Option<Box<Listeners>> {
     let known = &task.status.listeners;
     if !reported.has_come_up() || !state.controllers_support(FALLBACK) {
         return known.clone();

@@ -8,14 +8,14 @@ use roster_model::{
     cause::{Cause, StopReason},
     id::ServiceId,
     spec::{RestartCondition, StackSpec},
-    task::{Desired, Health, Task, TaskState},
+    task::{Desired, Health, Impairment, Task, TaskState},
 };
 
 use super::Edit;
 use crate::state::{ClusterState, Service};
 
 impl Edit<'_> {
-    pub(super) fn repair(&mut self, stack: &StackSpec) {
+    pub(super) fn repair(&mut self, stack: &StackSpec, restarts_unhealthy: bool) {
         let mut pending: Vec<ServiceId> =
             stack.services.keys().map(|name| ServiceId::new(stack.name.clone(), name.clone())).collect();
         pending.retain(|id| self.state.services.get(id).is_some_and(|service| is_server(self.state, service)));
@@ -35,7 +35,7 @@ impl Edit<'_> {
             if self.began_trial_too_early(&service) {
                 self.bump_spec_version(&service.id);
             } else {
-                self.repair_service(&service);
+                self.repair_service(&service, restarts_unhealthy);
             }
         }
     }
@@ -52,8 +52,9 @@ impl Edit<'_> {
             && !self.state.is_latest_up(service)
     }
 
-    fn repair_service(&mut self, service: &Service) {
+    fn repair_service(&mut self, service: &Service, restarts_unhealthy: bool) {
         let id = &service.id;
+        let is_down = restarts_unhealthy && !self.state.tasks_of(id).any(|task| self.state.is_up(task));
         let tasks: Vec<Arc<Task>> =
             self.state.slots_of(id).filter_map(|slot| self.state.newest_task(id, slot)).cloned().collect();
         let (mut is_repaired, mut retries) = (false, service.rollout.retries.clone());
@@ -68,6 +69,8 @@ impl Edit<'_> {
             } else if has_failed_to_start(service, task) {
                 self.stop_task(&task.id, &StopReason::Restarted);
                 retries = service.rollout.retries.after_user_retry();
+            } else if is_down && is_no_longer_healthy(task) {
+                self.stop_task(&task.id, &StopReason::Restarted);
             } else {
                 self.end_backoff(task);
                 continue;
@@ -82,7 +85,7 @@ impl Edit<'_> {
         }
     }
 
-    /// The task keeps its count of failures, and with that its longer start allowance.
+    /// The task keeps its count of failures.
     fn end_backoff(&mut self, task: &Task) {
         if task.node.is_none() && task.not_before.is_some() && matches!(task.status.cause, Some(Cause::Backoff { .. }))
         {
@@ -141,6 +144,11 @@ fn has_failed_to_start(service: &Service, task: &Task) -> bool {
         && matches!(task.status.cause, Some(Cause::NotReady { .. }))
         && task.status.impairment.is_none()
         && !may_migrate(service)
+}
+
+/// Whether the container has been healthy and is broken. One that is slow, or lacks a port, still serves.
+fn is_no_longer_healthy(task: &Task) -> bool {
+    matches!(task.status.impairment, Some(Impairment::Errors | Impairment::Timeout | Impairment::Unresponsive))
 }
 
 fn may_migrate(service: &Service) -> bool {

@@ -98,8 +98,16 @@ impl Edit<'_> {
         }
     }
 
+    pub(super) fn mark_working(&mut self, id: &ServiceId) {
+        self.settle(id);
+        if let Some(service) = self.state.services.get(id) {
+            let rollout = Rollout { has_worked: true, ..service.rollout.clone() };
+            self.put_service(Service { rollout, ..Service::clone(service) });
+        }
+    }
+
     fn end_trial(&mut self, service: &Service) {
-        let rollout = Rollout { on_trial: false, keeps_earlier: false, ..service.rollout.clone() };
+        let rollout = Rollout { on_trial: false, keeps_earlier: false, is_untried: false, ..service.rollout.clone() };
         self.put_service(Service { rollout, ..service.clone() });
     }
 

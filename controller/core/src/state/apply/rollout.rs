@@ -32,8 +32,10 @@ impl Edit<'_> {
         let rollout = &before.rollout;
         let same_task = before.spec.task == spec.task;
         let under_way = self.state.is_under_way(before);
-        let is_unproven =
-            found.never_up.contains(&before.id.name) || under_way || rollout.on_trial && !self.has_passed(before);
+        let is_unproven = found.never_up.contains(&before.id.name)
+            || under_way
+            || rollout.is_untried
+            || rollout.on_trial && !self.has_passed(before);
         let earlier = match &rollout.earlier {
             // Only settings outside the task spec changed, and a rollback keeps them.
             Some(earlier) if same_task => {
@@ -56,8 +58,14 @@ impl Edit<'_> {
             let mut tasks = self.state.tasks_of(&before.id);
             tasks.any(|task| task.spec_version == earlier.version && self.state.is_up(task))
         };
+        let was_scaled_to_zero = rollout.has_worked && before.replicas() == Some(0);
+        let scales_to_zero = before.replicas_by(spec) == Some(0) && !is_unproven && earlier.as_ref().is_some_and(works);
+        let begins_at_zero = found.supports_health_repairs && !same_task && (was_scaled_to_zero || scales_to_zero);
+        let is_untried = earlier.is_some() && (rollout.is_untried || begins_at_zero);
+        let returns_to_working_version = rollout.is_untried && earlier.is_none();
+        let begins_trial = |earlier: &Earlier| begins_at_zero || (under_way || !same_task) && works(earlier);
         let on_trial = spec.update.failure_action == FailureAction::Rollback
-            && earlier.as_ref().is_some_and(|it| rollout.on_trial || (under_way || !same_task) && works(it));
+            && earlier.as_ref().is_some_and(|earlier| rollout.on_trial || begins_trial(earlier));
         let all = || u32::try_from(self.state.slots_of(&before.id).count()).unwrap_or(u32::MAX);
         let slots = before.replicas_by(spec).unwrap_or_else(all);
         // No canary hold if the canaries are all the replicas, or if the service had no tasks before.
@@ -81,6 +89,8 @@ impl Edit<'_> {
             rollout.retries.clone()
         };
         Rollout {
+            has_worked: rollout.has_worked && same_task || returns_to_working_version,
+            is_untried,
             replaces_server,
             retries,
             is_forced: rollout.is_forced && same_task,
