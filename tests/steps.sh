@@ -98,9 +98,9 @@ step_unit() {
 
 # The step `unit` draws the same histories on every run.
 step_simulation() {
-    local settings=("PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-$((RANDOM << 15 | RANDOM))}" "PROPTEST_CASES=${PROPTEST_CASES:-500}")
+    local settings=("PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-$((RANDOM << 15 | RANDOM))}" "PROPTEST_CASES=${PROPTEST_CASES:-5000}")
     echo "${settings[*]} repeats this step"
-    env "${settings[@]}" "${CARGO_TEST[@]}" --lib -- the_guarantees_hold 2>&1 | summarize
+    env "${settings[@]}" "${CARGO_TEST[@]}" --lib -- the_guarantees_hold roster_keeps_up 2>&1 | summarize
 }
 
 step_containers() {

@@ -1,11 +1,17 @@
 //! Searches for violations of the guarantees in `docs/deploying.md`, with applications that misbehave.
 //!
-//! [`hosts`] models containers and disks, [`actions`] has the users' commands and the faults, and [`checker`] judges by
-//! that model alone. Time jumps from event to event, so that probes have their default intervals.
+//! [`hosts`] models containers and disks, and [`programs`] what runs in them. [`agent`], the planner, the autoscaler and
+//! [`client`] make their real decisions. [`actions`] has the users' commands and the hosts' faults, and [`checker`]
+//! judges by the model alone. [`comparison`] adds programs that are drawn from parts, and compares with [`plain`].
 
 mod actions;
+mod agent;
 mod checker;
+mod client;
+mod comparison;
 mod hosts;
+mod plain;
+mod programs;
 mod simulation;
 
 use std::collections::BTreeSet;
@@ -23,16 +29,17 @@ use serde::{
 
 use self::{
     actions::{
-        Action, NodeAction, Policy, ReplicaAction, ServiceAction, VolumeAction, action, apply_file, perform, repair,
+        Action, History, NodeAction, Policy, ReplicaAction, ServiceAction, VolumeAction, any_action, apply_file,
+        history, perform, repair,
     },
-    hosts::App,
+    programs::App,
     simulation::Simulation,
 };
 use super::{acts::NODES, config};
 use crate::world::service_id;
 
-/// The commands that neither stop nor place a container, nor change where data is. To the planner, `Autoscale` is the
-/// same as `Scale`.
+/// The commands that neither stop nor place a container, nor change where data is. `Autoscale` is in the histories of
+/// [`comparison`].
 const NOT_SIMULATED: &str = "\
     SetUnmeasured CreateNetwork RemoveNetwork RenewFault KeepIncidents CreateFile RemoveFiles UseFilesKey \
     InitCluster PutController SetControllerSilent SetSpares DismissController RemoveController SetAuthorities \
@@ -40,23 +47,29 @@ const NOT_SIMULATED: &str = "\
     ConfirmGrant NoteSignal NoteImagePrune NoteTags UseAcmeKey AdvanceCertificate";
 
 proptest! {
-    #![proptest_config(config(48))]
+    #![proptest_config(config(300))]
 
     #[test]
-    fn the_guarantees_hold(steps in vec((action(), prop::sample::select(&[0, 2, 20, 100, 400][..])), 1..16)) {
-        play(&steps);
+    fn the_guarantees_hold(History { services, steps } in history()) {
+        play_with(services, &steps);
     }
 }
 
-/// Runs each action and lets its seconds pass.
 fn play(steps: &[(Action, u64)]) {
+    play_with(Vec::new(), steps);
+}
+
+/// Runs each action and lets its seconds pass.
+fn play_with(services: Vec<&'static str>, steps: &[(Action, u64)]) {
     let mut simulation = Simulation::new();
+    simulation.services = services;
     repair(&mut simulation);
     for (action, seconds) in steps {
         perform(&mut simulation, *action);
         simulation.run(*seconds);
     }
     repair(&mut simulation);
+    simulation.check_quiet_period();
 }
 
 /// Random histories of this length seldom combine an update with a later fault of the same service.
@@ -340,7 +353,7 @@ fn every_command_has_an_action() {
     for history in 1..=200 {
         let mut simulation = Simulation::new();
         repair(&mut simulation);
-        for action in vec(action(), 30).new_tree(&mut runner).unwrap().current() {
+        for action in vec(any_action(), 30).new_tree(&mut runner).unwrap().current() {
             perform(&mut simulation, action);
             simulation.run(0);
         }
@@ -384,7 +397,7 @@ fn a_volume_move_does_not_interrupt_a_migration() {
     simulation.run(400);
     assert_ne!(simulation.hosts.data[&volume], owner);
     let runs = simulation.hosts.containers.iter().filter(|container| container.app == App::Migrates);
-    assert_eq!(runs.map(|run| run.has_answered).collect::<Vec<_>>(), [true, true]);
+    assert_eq!(runs.map(|run| run.answered_at.is_some()).collect::<Vec<_>>(), [true, true]);
 }
 
 #[test]

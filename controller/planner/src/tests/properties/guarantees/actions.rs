@@ -6,7 +6,12 @@ use std::{
     time::Duration,
 };
 
-use proptest::{prelude::*, sample::select};
+use proptest::{
+    collection::vec,
+    prelude::*,
+    sample::{select, subsequence},
+    strategy::Union,
+};
 use roster_controller_core::state::{
     CopyReason, MoveStep, Service, VolumeCopy,
     command::{Command, ContainerChange, FaultEnd, Findings, Outcome, RolloutAction},
@@ -26,7 +31,8 @@ use roster_model::{
 };
 
 use super::{
-    hosts::{App, Hosts, PORT, PROJECT},
+    hosts::{Hosts, PROJECT},
+    programs::{App, PORT},
     simulation::Simulation,
 };
 use crate::{
@@ -146,9 +152,52 @@ pub(super) enum VolumeAction {
     Survey,
 }
 
-pub(super) fn action() -> impl Strategy<Value = Action> {
+/// Each action is followed by its seconds.
+#[derive(Clone, Debug)]
+pub(super) struct History {
+    pub(super) services: Vec<&'static str>,
+    pub(super) steps: Vec<(Action, u64)>,
+}
+
+/// What the actions of a history choose from.
+#[derive(Clone, Debug)]
+struct Focus {
+    services: Vec<&'static str>,
+    apps: Vec<App>,
+}
+
+/// A history has one or two services, a few programs and a few kinds of action, so that it often combines events in the
+/// same replicas.
+pub(super) fn history() -> impl Strategy<Value = History> {
+    // These two have the same image and separate data, like the members of a database.
+    let services = prop_oneof![4 => subsequence(&SERVICES[..], 1..=2), 1 => Just(vec!["shard", "db"])];
+    // The planner acts soonest on these.
+    let apps = prop_oneof![select(&App::ALL[..]), select(&[App::Works, App::NeverStarts, App::ExitsAtOnce][..])];
+    let kinds = Vec::from_iter(1..actions(&Focus::everything()).len());
+    (services, vec(apps, 1..=3), subsequence(kinds, 1..=4)).prop_flat_map(|(services, apps, kinds)| {
+        let all = actions(&Focus { services: services.clone(), apps });
+        let chosen = Union::new_weighted([0].iter().chain(&kinds).map(|kind| all[*kind].clone()).collect());
+        let steps = vec((chosen, select(&[0, 0, 0, 2, 20, 20, 100, 400][..])), 2..12);
+        steps.prop_map(move |steps| History { services: services.clone(), steps })
+    })
+}
+
+impl Focus {
+    fn everything() -> Self {
+        Self { services: SERVICES.to_vec(), apps: App::ALL.to_vec() }
+    }
+}
+
+pub(super) fn any_action() -> impl Strategy<Value = Action> {
+    Union::new_weighted(actions(&Focus::everything()))
+}
+
+/// The kinds of action, with their weights. The first is an apply.
+fn actions(focus: &Focus) -> Vec<(u32, BoxedStrategy<Action>)> {
     use {NodeAction as N, ReplicaAction as R, ServiceAction as S, VolumeAction as V};
-    let (service, node, volume) = (|| select(&SERVICES[..]), || select(&NODES[..]), || select(&VOLUMES[..]));
+    let service = || select(focus.services.clone());
+    let node = || select(&NODES[..]);
+    let volume = || select(&VOLUMES[..]);
     let policy = prop_oneof![
         Just(Policy::Default),
         select(&[Policy::TwoAtOnce, Policy::StartFirst, Policy::Canary, Policy::RollbackConfig][..]),
@@ -202,17 +251,55 @@ pub(super) fn action() -> impl Strategy<Value = Action> {
             ][..]
         )
     ];
-    prop_oneof![
-        6 => (service(), select(&App::ALL[..]), policy).prop_map(|(service, app, policy)| Action::Apply { service, app, policy }),
-        1 => select(&[Action::Rename, Action::Rename, Action::ApplyWithoutProfile][..]),
-        1 => prop_oneof![node().prop_map(Action::ColdStart), select(&[-7_200, 8_640_000][..]).prop_map(Action::ClockStep)],
-        1 => select(&[Action::RemoveStack, Action::ReleaseBrake, Action::Rebalancing(false), Action::Rebalancing(true)][..]),
-        1 => select(&[Action::WriteProjectFile, Action::Volume(PROJECT, V::Move)][..]),
-        1 => any::<bool>().prop_map(Action::ArmVariants),
-        4 => (service(), for_service).prop_map(|(service, action)| Action::Service(service, action)),
-        3 => (service(), 0..3_usize, for_replica).prop_map(|(service, index, action)| Action::Replica(service, index, action)),
-        7 => (node(), for_node).prop_map(|(node, action)| Action::Node(node, action)),
-        5 => (volume(), for_volume).prop_map(|(volume, action)| Action::Volume(volume, action)),
+    vec![
+        (
+            6,
+            (service(), select(focus.apps.clone()), policy)
+                .prop_map(|(service, app, policy)| Action::Apply { service, app, policy })
+                .boxed(),
+        ),
+        (1, select(&[Action::Rename, Action::Rename, Action::ApplyWithoutProfile][..]).boxed()),
+        (
+            1,
+            prop_oneof![
+                node().prop_map(Action::ColdStart),
+                select(&[-7_200, 8_640_000][..]).prop_map(Action::ClockStep)
+            ]
+            .boxed(),
+        ),
+        (
+            1,
+            select(
+                &[Action::RemoveStack, Action::ReleaseBrake, Action::Rebalancing(false), Action::Rebalancing(true)][..],
+            )
+            .boxed(),
+        ),
+        (1, select(&[Action::WriteProjectFile, Action::Volume(PROJECT, V::Move)][..]).boxed()),
+        (1, any::<bool>().prop_map(Action::ArmVariants).boxed()),
+        (4, (service(), for_service).prop_map(|(service, action)| Action::Service(service, action)).boxed()),
+        (
+            3,
+            (service(), 0..3_usize, for_replica)
+                .prop_map(|(service, index, action)| Action::Replica(service, index, action))
+                .boxed(),
+        ),
+        (7, (node(), for_node).prop_map(|(node, action)| Action::Node(node, action)).boxed()),
+        (5, (volume(), for_volume).prop_map(|(volume, action)| Action::Volume(volume, action)).boxed()),
+        // These interrupt an update most often, so they are also kinds of their own.
+        (
+            4,
+            (node(), select(&[Availability::Drain, Availability::Drain, Availability::Active][..]))
+                .prop_map(|(node, availability)| Action::Node(node, N::Set(availability)))
+                .boxed(),
+        ),
+        (
+            4,
+            (node(), select(&[N::PowerOff, N::PowerOn][..]))
+                .prop_map(|(node, action)| Action::Node(node, action))
+                .boxed(),
+        ),
+        (3, (service(), 0..5_u32).prop_map(|(service, count)| Action::Service(service, S::Scale(count))).boxed()),
+        (3, volume().prop_map(|volume| Action::Volume(volume, V::Move)).boxed()),
     ]
 }
 
@@ -231,6 +318,7 @@ fn spec(service: &str, app: App, policy: Policy) -> ServiceSpec {
     }
     let probe = Healthcheck { test: HealthTest::Shell("probe".to_owned()), ..Healthcheck::default() };
     spec.task.healthcheck = (!matches!(service, "worker" | "exporter" | "migration")).then_some(probe);
+    spec.task.readiness = spec.task.healthcheck.clone().map(|probe| Healthcheck { retries: Some(1), ..probe });
     spec.task.resources.reservations.memory = (app == App::FitsNowhere).then_some(1 << 40);
     let mount = |name: &str| vec![Mount::volume(Some(name.parse().unwrap()), "/data".into())];
     match service {
@@ -256,6 +344,11 @@ fn spec(service: &str, app: App, policy: Policy) -> ServiceSpec {
         }
         _ => spec.task.mounts = mount("data"),
     }
+    set_policy(&mut spec, policy);
+    spec
+}
+
+pub(super) fn set_policy(spec: &mut ServiceSpec, policy: Policy) {
     match policy {
         // With a volume, this would ask for two writers.
         Policy::StartFirst if !spec.task.has_writable_data() => spec.update.order = UpdateOrder::StartFirst,
@@ -267,13 +360,25 @@ fn spec(service: &str, app: App, policy: Policy) -> ServiceSpec {
                 Some(UpdatePolicy { parallelism: 2, monitor: Duration::from_secs(1), ..spec.update.clone() });
             spec.update.failure_action = FailureAction::Rollback;
         }
-        Policy::OnFailure(failure_action) => spec.update = UpdatePolicy { failure_action, ..spec.update },
+        Policy::OnFailure(failure_action) => spec.update = UpdatePolicy { failure_action, ..spec.update.clone() },
     }
-    spec
 }
 
 fn current_name(simulation: &Simulation, service: &'static str) -> &'static str {
     if service == "db" && simulation.file.contains_key("pg") { "pg" } else { service }
+}
+
+/// The history's services, and their dependencies.
+fn services_of_history(Simulation { services, .. }: &Simulation) -> Vec<&'static str> {
+    let is_needed = |service: &&str| match *service {
+        "web" => services.contains(&"shard"),
+        "migration" => services.contains(&"limited"),
+        _ => false,
+    };
+    SERVICES
+        .into_iter()
+        .filter(|service| services.is_empty() || services.contains(service) || is_needed(service))
+        .collect()
 }
 
 pub(super) fn apply_file(simulation: &mut Simulation) {
@@ -286,6 +391,9 @@ pub(super) fn apply_file(simulation: &mut Simulation) {
 }
 
 fn apply_without_profile(Simulation { world, file, .. }: &mut Simulation) {
+    if file.keys().all(|name| *name == "worker") {
+        return;
+    }
     let worker = service_id("worker");
     let enabled: Vec<_> = file.clone().into_iter().filter(|(name, _)| *name != "worker").collect();
     let stack = StackSpec { disabled_services: vec![worker.name.clone()], ..stack_of(&enabled) };
@@ -308,7 +416,8 @@ pub(super) fn repair(simulation: &mut Simulation) {
     simulation.hosts.running().for_each(|container| container.is_overloaded = false);
     // A container that was started with a fault gets the time to fail.
     simulation.run(2);
-    for service in SERVICES.map(|service| current_name(simulation, service)) {
+    for service in services_of_history(simulation) {
+        let service = current_name(simulation, service);
         simulation.file.insert(service, spec(service, App::StopsSlowly, Policy::Default));
         on_service(simulation, service_id(service), ServiceAction::Rollout(RolloutAction::Resume));
     }
@@ -326,7 +435,7 @@ pub(super) fn perform(simulation: &mut Simulation, action: Action) {
         }
         Action::Rename => {
             let old = current_name(simulation, "db");
-            let spec = simulation.file.remove(old).unwrap();
+            let Some(spec) = simulation.file.remove(old) else { return };
             simulation.file.insert(if old == "db" { "pg" } else { "db" }, spec);
             apply_file(simulation);
         }
@@ -425,7 +534,7 @@ fn on_replica(
             let count = container.local_restarts.as_ref().map_or(1, |it| it.count + 1);
             let failures = world.state.tasks[&container.task].attempt + 1;
             let restarts = LocalRestarts { count, failures, at: world.now, cause: Cause::Signaled { signal: 9 } };
-            (container.age, container.local_restarts) = (0, Some(restarts.into()));
+            container.restart(restarts);
         }
         ReplicaAction::Restart => {
             _ = world.apply(Command::Restart { services: [].into(), tasks: tasks(), images: Default::default() })

@@ -3,17 +3,20 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use roster_controller_core::state::{ClusterState, MovePhase, Service};
+use roster_controller_core::state::{ClusterState, CopyReason, MovePhase, Service};
 use roster_model::{
     cause::{Cause, StopReason},
-    id::{ServiceId, Slot},
+    id::{ServiceId, Slot, Version},
     node::{Availability, Node},
     service_state::ServiceState,
     spec::{Condition, FailureAction, ServiceSpec, UpdateOrder},
     task::{Desired, Task},
 };
 
-use super::hosts::{App, Container, Hosts};
+use super::{
+    hosts::{Container, Hosts},
+    programs::App,
+};
 use crate::world::{World, service_id};
 
 pub(super) struct Checker<'a> {
@@ -24,7 +27,7 @@ pub(super) struct Checker<'a> {
 
 impl Checker<'_> {
     #[track_caller]
-    fn require(&self, holds: bool, rule: &str, service: &ServiceId) {
+    pub(super) fn require(&self, holds: bool, rule: &str, service: &ServiceId) {
         if !holds {
             let is_relevant = |event: &&str| event.contains(service.name.as_str()) || event.starts_with("node");
             let events: Vec<&str> = self.world.events.iter().map(String::as_str).filter(is_relevant).collect();
@@ -140,6 +143,18 @@ impl Checker<'_> {
         );
     }
 
+    /// Roster has chosen to stop a container that did not serve.
+    pub(super) fn check_interruption(&self, stopped: &Container) {
+        let volume_move = stopped.volume.as_ref().and_then(|volume| self.world.state.move_of(volume));
+        let is_for_move = volume_move.is_some_and(|moved| moved.reason == CopyReason::Move)
+            && matches!(stopped.stop, Some((StopReason::Moved, _)));
+        let may_be_migrating = stopped.app.works()
+            && stopped.answered_at.is_none()
+            && stopped.agent.assignment.update_retries.is_some()
+            && !self.hosts.disturbed.contains(&stopped.service);
+        self.require(!is_for_move || !may_be_migrating, "a volume move interrupts no migration", &stopped.service);
+    }
+
     /// Whether the replica has used up its attempts, or has crashed with a version before the latest too.
     fn will_not_recover(&self, runs: &[&Container]) -> bool {
         let service = &self.world.state.services[&runs[0].service];
@@ -182,9 +197,8 @@ impl Checker<'_> {
                 .flatten()
                 .filter(|run| run.version == service.spec_version)
         };
-        let has_lasted = |run: &&Container| {
-            run.version == service.spec_version && run.age >= run.start_time() + policy.monitor.as_secs()
-        };
+        let has_lasted =
+            |run: &&Container| run.version == service.spec_version && run.has_lasted(policy.monitor.as_secs());
         let is_exempt = policy.failure_action == FailureAction::Continue || self.hosts.disturbed.contains(&service.id);
         let is_proved = replicas.values().flatten().any(has_lasted) || !updated().any(|run| run.serves());
         self.require(is_exempt || is_proved, "the first new replica lasts for `monitor`", &service.id);
@@ -206,7 +220,7 @@ impl Checker<'_> {
             self.require(!has_writer, "a volume has one writer", service);
             let record = &self.world.state.services[service];
             let is_fallback = record.is_held_as_failed() && new.version < record.spec_version;
-            let last = predecessors().rfind(|other| other.age > 0);
+            let last = predecessors().rfind(|other| other.process.age > 0);
             let has_migrated = last.is_some_and(|last| last.version > new.version && last.image != new.image);
             self.require(!is_fallback || !has_migrated, "no fallback runs on data that another image has had", service);
         }
@@ -216,10 +230,15 @@ impl Checker<'_> {
     pub(super) fn check_listener_rule(&self, new: &Container) {
         let service = &self.world.state.services[&new.service];
         let mut all = self.hosts.containers.iter().filter(|run| run.service == new.service && !run.is_orphaned);
-        let last = all.clone().rfind(|run| run.slot == new.slot && run.has_answered);
+        let last = all.clone().rfind(|run| run.slot == new.slot && run.answered_at.is_some());
         let replaces_server = last.is_some_and(|last| last.app.works() && last.version < new.version && !last.is_job)
-            && !all.any(|it| it.app == App::NeverListens && it.version < new.version);
-        let is_restart = last.is_some_and(|last| service.specs.get(&last.version) == service.specs.get(&new.version));
+            && !all.any(|it| matches!(it.app, App::NeverListens | App::WrongPort) && it.version < new.version);
+        // A start-first replacement may have answered while the container before it still ran.
+        let mut runs = self.hosts.containers.iter().filter(|run| run.service == new.service && run.slot == new.slot);
+        let is_restart = runs.any(|run| {
+            let is_last = last.is_some_and(|last| run.started + run.process.age >= last.started + last.process.age);
+            is_last && run.answered_at.is_some() && service.specs.get(&run.version) == service.specs.get(&new.version)
+        });
         let was_stopped = self
             .world
             .state
@@ -231,12 +250,19 @@ impl Checker<'_> {
                 .get(&new.slot)
                 .is_some_and(|runs| runs.iter().any(|run| run.was_stopped));
         let is_update = new.version == service.spec_version
+            && last.is_some_and(|last| self.have_all_listened(service, last.version))
             && !was_stopped
             && !is_restart
             && !service.rollout.goes_back()
             && service.spec.update.failure_action != FailureAction::Continue;
-        let is_required = new.awaited.as_ref().is_some_and(|awaited| awaited.is_required);
+        let is_required = new.agent.assignment.awaited_listeners.as_ref().is_some_and(|awaited| awaited.is_required);
         self.require(!replaces_server || !is_update || is_required, "a replacement must listen", &new.service);
+    }
+
+    /// A port that only some replicas open may belong to a role.
+    fn have_all_listened(&self, service: &Service, version: Version) -> bool {
+        let runs = self.hosts.containers.iter().filter(|run| run.service == service.id && run.version == version);
+        runs.filter(|run| run.answered_at.is_some()).all(|run| run.has_listened_on(&service.spec.expose))
     }
 
     /// A failed update has not left the service without a replica for minutes, if its earlier version could run.
@@ -246,14 +272,16 @@ impl Checker<'_> {
         let is_stuck = |runs: &Vec<&Container>| {
             let Some(index) = runs.iter().rposition(|run| run.version != service.spec_version) else { return false };
             let (earlier, failed) = (runs[index], &runs[index + 1..]);
-            let fails_early = |run: &&Container| run.has_crashed() && run.age < service.spec.update.monitor.as_secs();
+            let fails_early =
+                |run: &&Container| run.has_crashed() && run.process.age < service.spec.update.monitor.as_secs();
             earlier.app.works()
-                && earlier.age > earlier.start_time() + service.spec.update.monitor.as_secs()
+                && earlier.has_lasted(service.spec.update.monitor.as_secs() + 1)
                 && matches!(earlier.stop, Some((StopReason::Updated, _)))
                 && service.rollout.earlier.as_ref().is_some_and(|it| it.version == earlier.version)
                 && earlier.volume.is_none()
                 && !earlier.is_job
-                && failed.len() > 8
+                // Each apply begins a new attempt, perhaps with another policy.
+                && failed.iter().filter(|run| run.assigned_version == service.version).count() > 8
                 && failed.iter().all(fails_early)
         };
         let is_exempt = service.spec.update.failure_action == FailureAction::Continue || service.is_held_as_failed();
@@ -271,7 +299,7 @@ impl Checker<'_> {
             return self.require(has_space, "a full node gets no new replica", service);
         };
         let last = own[own.len() - 1];
-        let never_works = |it: &&Container| it.version == new.version && it.has_crashed() && it.app != App::ExitsLate;
+        let never_works = |it: &&Container| it.version == new.version && it.has_crashed() && !it.has_run_well();
         // A user who ends a hold asks for a new attempt, which is judged by its own failures.
         let is_held = self.world.state.services[service].is_held_as_failed();
         let fails_this_attempt = |run: &&Container| never_works(run) && (is_held || !run.was_held);
@@ -298,7 +326,7 @@ impl Checker<'_> {
         let spreads = !new.is_job && is_latest && has_failed && !is_instant && !was_reached && last.image != new.image;
         self.require(!spreads, "a failed update does not spread", service);
         let is_needless = last.image != new.image
-            && last.age > 0
+            && last.process.age > 0
             && last.stop.is_none()
             && last.exit.is_some()
             && !new.is_job
@@ -338,7 +366,7 @@ impl Checker<'_> {
                 let had_no_pause =
                     |it: &Container| self.world.state.tasks_in(id, &it.slot).all(|it| it.desired == Desired::Run);
                 matches!(runs[..], [.., first, second, last] if [first, second].iter().all(|it| it.has_crashed() && is_like_last(it))
-                    && is_like_last(&last) && last.app != App::UnhealthyOnBadNode && last.exit.is_none() && had_no_pause(last))
+                    && is_like_last(&last) && last.app != App::UnhealthyOnBadNode && !last.app.works() && (last.app != App::NeverHealthy || last.agent.assignment.spec.healthcheck.is_some()) && last.exit.is_none() && had_no_pause(last))
                     && runs.iter().filter(|it| it.exit.is_none()).count() == 1
             };
             let is_calm = matches!(state, ServiceState::Ok | ServiceState::Starting);
@@ -355,7 +383,9 @@ impl Checker<'_> {
 
     fn check_verdict(&self, service: &Service) {
         let works = |spec: &ServiceSpec| {
-            App::from_image(&spec.task.image).works() && !self.hosts.disturbed.contains(&service.id)
+            // The comparison with the plain orchestrator judges the programs that are drawn from parts.
+            let is_drawn = self.hosts.environment.programs.contains_key(&spec.task.image);
+            App::from_image(&spec.task.image).works() && !is_drawn && !self.hosts.disturbed.contains(&service.id)
         };
         // A file that has returned to the earlier spec does not have the version that failed.
         let wanted = self.file.get(service.id.name.as_str()).filter(|spec| spec.task != service.spec.task);
@@ -408,6 +438,6 @@ fn is_surplus(container: &Container) -> bool {
 fn servers_needed_by(spec: &ServiceSpec) -> impl Iterator<Item = ServiceId> {
     spec.depends_on
         .iter()
-        .filter(|(_, dependency)| dependency.condition != Condition::Completed)
+        .filter(|(_, dependency)| dependency.condition == Condition::Healthy)
         .map(|(name, _)| service_id(name.as_str()))
 }

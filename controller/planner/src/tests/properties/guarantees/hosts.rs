@@ -1,91 +1,26 @@
 //! What is really on the hosts: containers of applications that misbehave, and the data of volumes.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use roster_model::{
     cause::{Cause, StopReason},
     id::{NodeId, ServiceId, Slot, TaskId, Version, VolumeName},
-    listeners::{AwaitedListeners, LISTEN_TIMEOUT, Listeners},
-    spec::{ExposedPort, Protocol},
-    task::{Handling, Health, Impairment, LocalRestarts, Readiness, TaskState, TaskStatus},
+    spec::{ExposedPort, RestartPolicy},
+    task::{Health, LocalRestarts, TaskState, TaskStatus},
     time::Timestamp,
 };
 
-/// Docker's defaults, in seconds.
-const PROBE_INTERVAL: u64 = 30;
-const RETRIES: u32 = 3;
-const STOP_GRACE_PERIOD: u64 = 10;
+use super::{
+    agent::Agent,
+    programs::{App, Environment, Process},
+};
 
-/// Longer than the restart window.
-const LATE: u64 = 12;
-/// How long a slow program takes to listen, and a job to complete.
-const SHORT: u64 = 3;
+/// In seconds.
 const DOWNLOAD: u64 = 20;
-/// Longer than a healthcheck takes to fail.
-const MIGRATION: u64 = 150;
-const READINESS_TIMEOUT: u64 = 120;
 
-pub(super) const PORT: ExposedPort = ExposedPort { port: 80, protocol: Protocol::Tcp };
 /// The volume of a writable project mount.
 pub(super) const PROJECT: &str = "project";
 pub(super) const BAD_NODE: &str = "b";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum App {
-    Works,
-    StopsSlowly,
-    NeverStarts,
-    ExitsAtOnce,
-    ExitsLate,
-    NeverHealthy,
-    /// Only its first probe passes.
-    HealthyOnce,
-    NeverReady,
-    UnhealthyOnBadNode,
-    StartsSlowly,
-    /// Its probes pass, because they use localhost.
-    NeverListens,
-    DownloadsSlowly,
-    MissingImage,
-    FitsNowhere,
-    /// It is unhealthy, and opens no port, until it has migrated its database.
-    Migrates,
-}
-
-impl App {
-    pub(super) const ALL: [Self; 15] = [
-        Self::Works,
-        Self::StopsSlowly,
-        Self::NeverStarts,
-        Self::ExitsAtOnce,
-        Self::ExitsLate,
-        Self::NeverHealthy,
-        Self::HealthyOnce,
-        Self::NeverReady,
-        Self::UnhealthyOnBadNode,
-        Self::StartsSlowly,
-        Self::NeverListens,
-        Self::DownloadsSlowly,
-        Self::MissingImage,
-        Self::FitsNowhere,
-        Self::Migrates,
-    ];
-
-    pub(super) fn from_image(image: &str) -> Self {
-        Self::ALL.into_iter().find(|app| app.image() == image).unwrap()
-    }
-
-    pub(super) fn works(self) -> bool {
-        matches!(self, Self::Works | Self::StopsSlowly | Self::StartsSlowly | Self::DownloadsSlowly | Self::Migrates)
-    }
-
-    pub(super) fn image(self) -> String {
-        format!("app:{self:?}")
-    }
-}
 
 #[derive(Clone, Debug)]
 pub(super) struct Container {
@@ -96,20 +31,25 @@ pub(super) struct Container {
     pub(super) image: String,
     pub(super) node: NodeId,
     pub(super) app: App,
-    pub(super) has_probes: bool,
+    pub(super) process: Process,
+    pub(super) agent: Agent,
     pub(super) is_job: bool,
     pub(super) volume: Option<VolumeName>,
-    /// Seconds since it started.
-    pub(super) age: u64,
+    /// Seconds from the beginning of the history to its start.
+    pub(super) started: u64,
     /// It started while its replica had another container with the same version.
     pub(super) is_move: bool,
     pub(super) is_overloaded: bool,
-    /// Its agent has seen it answer at some time, and therefore knows what it listens on.
-    pub(super) has_answered: bool,
-    /// What its assignment tells its agent to wait for.
-    pub(super) awaited: Option<AwaitedListeners>,
-    pub(super) is_update: bool,
-    pub(super) handling: Handling,
+    /// The age at which its agent first saw it answer, and so learned what it listens on.
+    pub(super) answered_at: Option<u64>,
+    /// Its agent counts it as up.
+    pub(super) is_up: bool,
+    /// The age at which its agent began to stop it as unhealthy.
+    pub(super) unhealthy_at: Option<u64>,
+    /// The cause that its agent has last reported, which the planner may have replaced.
+    pub(super) reported_cause: Option<Cause>,
+    /// The version of its service for which its assignment was made.
+    pub(super) assigned_version: Version,
     /// It keeps running, but its host is partitioned from the others. `exit` is what they observe.
     pub(super) is_isolated: bool,
     /// Its replica has been removed. A later replica of the same name is no update of that one.
@@ -129,50 +69,39 @@ impl Container {
         self.volume.as_ref().is_some_and(|volume| volume.as_str() == PROJECT)
     }
 
-    fn is_never_healthy(&self) -> bool {
-        let is_on_bad_node = self.app == App::UnhealthyOnBadNode && self.node.as_str() == BAD_NODE;
-        self.has_probes && (self.app == App::NeverHealthy || is_on_bad_node)
-    }
-
-    fn is_healthy(&self) -> bool {
-        self.age >= self.start_time() && !self.is_never_healthy() && !self.lacks_required_port() && !self.is_impaired()
-    }
-
-    fn is_impaired(&self) -> bool {
-        self.app == App::HealthyOnce && self.unhealthy_at().is_some_and(|age| self.age >= age)
-    }
-
-    /// The age from which its agent reports it as unhealthy without stopping it.
-    fn unhealthy_at(&self) -> Option<u64> {
-        match self.app {
-            _ if !self.has_probes => None,
-            App::HealthyOnce => Some(PROBE_INTERVAL * u64::from(1 + RETRIES)),
-            App::Migrates if self.age < MIGRATION => Some(PROBE_INTERVAL * u64::from(RETRIES)),
-            App::NeverReady if self.is_update => Some(PROBE_INTERVAL + READINESS_TIMEOUT),
-            _ => None,
-        }
-    }
-
-    fn lacks_required_port(&self) -> bool {
-        self.app == App::NeverListens && self.awaited.as_ref().is_some_and(|awaited| awaited.is_required)
-    }
-
-    /// The age at which it listens and has passed its first probe, or at which its agent stops waiting for that.
-    pub(super) fn start_time(&self) -> u64 {
-        let probe_time = if self.has_probes { PROBE_INTERVAL } else { 0 };
-        match (self.app, &self.awaited) {
-            (App::StartsSlowly, _) => SHORT,
-            (App::Migrates, _) if !self.is_job => MIGRATION,
-            (App::NeverListens, Some(awaited)) if !awaited.ports.is_empty() => probe_time + awaited.timeout.as_secs(),
-            (App::NeverListens, None) if !self.has_probes => LISTEN_TIMEOUT.as_secs(),
-            _ => probe_time,
-        }
-    }
-
-    /// Whether it answers requests, as far as its probes can tell.
+    /// Whether it answers requests, as far as its agent can tell.
     pub(super) fn answers(&self) -> bool {
-        let is_ready = !self.has_probes || self.app != App::NeverReady && !self.is_overloaded;
-        self.exit.is_none() && self.is_healthy() && is_ready
+        self.exit.is_none() && self.is_up
+    }
+
+    pub(super) fn gets_traffic(&self) -> bool {
+        self.stop.is_none()
+            && self.agent.checks.unhealthy.is_none()
+            && self.agent.checks.is_serving(&self.agent.assignment.spec, false)
+    }
+
+    /// The seconds until it had opened its declared ports.
+    pub(super) fn start_time(&self) -> Option<u64> {
+        Some(self.agent.checks.listener.as_ref()?.listeners.as_ref()?.start_time?.as_secs())
+    }
+
+    pub(super) fn has_listened_on(&self, ports: &BTreeSet<ExposedPort>) -> bool {
+        let listeners = self.agent.checks.listener.as_ref().and_then(|observation| observation.listeners.as_ref());
+        listeners.is_some_and(|listeners| !listeners.ports.is_disjoint(ports))
+    }
+
+    /// Whether it has run for the restart window, and passed its healthcheck for that long if it has one.
+    pub(super) fn has_run_well(&self) -> bool {
+        let window = RestartPolicy::default().window();
+        if self.agent.checks.health == Health::None && self.agent.assignment.spec.readiness.is_some() {
+            return self.process.age >= window.as_secs();
+        }
+        self.has_lasted(window.as_secs()) && self.agent.checks.healthy_for.is_none_or(|time| time >= window)
+    }
+
+    /// Whether it has been up for so many seconds, or was until it exited.
+    pub(super) fn has_lasted(&self, seconds: u64) -> bool {
+        self.answered_at.is_some_and(|age| self.process.age >= age + seconds)
     }
 
     pub(super) fn serves(&self) -> bool {
@@ -187,78 +116,79 @@ impl Container {
         )
     }
 
-    /// At what age it will exit, and how.
-    fn end(&self) -> Option<(u64, TaskState, Cause)> {
+    pub(super) fn was_killed(&self) -> bool {
+        matches!(self.exit, Some((TaskState::Shutdown, _))) && self.process.stop_time() > 0
+    }
+
+    /// How it ends, if that is due.
+    fn due_exit(&self) -> Option<(TaskState, Cause)> {
+        let has_stopped = |since: u64| self.process.age >= since + self.process.stop_time();
         if let Some((reason, age)) = &self.stop {
-            let delay = if self.app == App::StopsSlowly { STOP_GRACE_PERIOD } else { 0 };
-            return Some((age + delay, TaskState::Shutdown, Cause::Stopped { reason: reason.clone() }));
+            return has_stopped(*age).then(|| (TaskState::Shutdown, Cause::Stopped { reason: reason.clone() }));
         }
-        let exited = |age| Some((age, TaskState::Failed, Cause::Exited { code: 1 }));
-        let unhealthy = |passed| {
-            let cause = Cause::Unhealthy { failures: RETRIES, output: String::new() };
-            Some((PROBE_INTERVAL * u64::from(passed + RETRIES), TaskState::Failed, cause))
-        };
-        match self.app {
-            App::NeverStarts | App::MissingImage => {
-                Some((0, TaskState::Rejected, Cause::StartFailed { step: "exec".to_owned(), error: String::new() }))
-            }
-            App::ExitsAtOnce => exited(1),
-            App::ExitsLate => exited(LATE + if self.has_probes { PROBE_INTERVAL } else { 0 }),
-            _ if self.is_job => Some((SHORT, TaskState::Complete, Cause::Exited { code: 0 })),
-            App::HealthyOnce if self.handling == Handling::Replace => unhealthy(1),
-            _ if self.is_never_healthy() => unhealthy(0),
-            _ => None,
+        if let (Some(unhealthy), Some(age)) = (&self.agent.checks.unhealthy, self.unhealthy_at) {
+            return has_stopped(age).then(|| (TaskState::Failed, unhealthy.cause()));
         }
+        if matches!(self.app, App::NeverStarts | App::MissingImage) {
+            return Some((TaskState::Rejected, Cause::StartFailed { step: "exec".to_owned(), error: String::new() }));
+        }
+        let code = self.process.exit_code?;
+        Some((if code == 0 { TaskState::Complete } else { TaskState::Failed }, Cause::Exited { code }))
     }
 
-    pub(super) fn advance(&mut self, seconds: u64) {
-        if self.exit.is_none() {
-            self.age += seconds;
-            self.exit = self.end().filter(|(age, ..)| *age <= self.age).map(|(_, state, cause)| (state, cause));
+    /// Lets time pass: at most a second, unless it is steady. Returns whether its agent may have something to report.
+    pub(super) fn advance(&mut self, seconds: u64, environment: &mut Environment) -> bool {
+        if self.exit.is_some() {
+            return false;
         }
+        self.process.advance(seconds, self.gets_traffic(), environment);
+        let before = self.agent.checks.clone();
+        if self.stop.is_none() && self.due_exit().is_none() {
+            self.agent.observe(&self.process, self.app != App::NeverReady && !self.is_overloaded, environment);
+        }
+        if self.agent.checks.unhealthy.is_some() {
+            self.unhealthy_at.get_or_insert(self.process.age);
+        }
+        self.exit = self.due_exit();
+        self.exit.is_some() || self.agent.checks != before
     }
 
-    pub(super) fn seconds_to_next_change(&self) -> Option<u64> {
-        let ages = self.end().map(|(age, ..)| age).into_iter().chain([self.start_time()]).chain(self.unhealthy_at());
-        ages.filter(|age| self.exit.is_none() && *age > self.age).map(|age| age - self.age).min()
+    pub(super) fn is_steady(&self) -> bool {
+        self.is_up
+            && self.stop.is_none()
+            && !self.is_overloaded
+            && self.process.fault.is_none()
+            && self.process.is_steady()
+            && self.agent.is_idle()
+    }
+
+    /// Its agent starts it again, without a leader.
+    pub(super) fn restart(&mut self, restarts: LocalRestarts) {
+        self.process = self.process.restarted();
+        self.agent = Agent::new(self.agent.assignment.clone(), Some(&restarts));
+        self.answered_at = self.answered_at.map(|_| self.process.program.start);
+        self.is_up = false;
+        self.unhealthy_at = None;
+        self.local_restarts = Some(restarts.into());
     }
 
     /// What its agent reports.
     pub(super) fn status(&self, now: Timestamp) -> TaskStatus {
-        if let Some((state, cause)) = &self.exit {
-            return TaskStatus { cause: Some(cause.clone()), ..TaskStatus::new(*state, now) };
-        }
-        let mut status = TaskStatus::new(TaskState::Running, Timestamp(now.0 - self.age * 1_000_000));
-        status.local_restarts.clone_from(&self.local_restarts);
-        if self.has_probes {
-            status.health = if self.is_healthy() { Health::Healthy } else { Health::Starting };
-            status.readiness = if self.answers() { Readiness::Ready } else { Readiness::NotReady };
-        } else if !self.is_healthy() {
-            status.health = Health::Starting;
-        }
-        if self.lacks_required_port() && self.age >= self.start_time() {
-            status.health = Health::Unhealthy;
-            status.cause = Some(Cause::NotReady { reason: "it does not listen".to_owned() });
-        }
-        if self.unhealthy_at().is_some_and(|age| self.age >= age) {
-            status.health = Health::Unhealthy;
-            status.cause = Some(match self.app {
-                App::NeverReady => Cause::NotReady { reason: "it is not ready".to_owned() },
-                App::Migrates => Cause::Unhealthy { failures: 0, output: String::new() },
-                _ => Cause::Unhealthy { failures: RETRIES, output: String::new() },
-            });
-        }
-        if self.is_impaired() {
-            (status.impairment, status.readiness) = (Some(Impairment::Errors), Readiness::Ready);
-        }
-        if self.answers() && !self.is_job {
-            let any = self.app != App::NeverListens;
-            let (ports, start_time) =
-                (any.then_some(PORT).into_iter().collect(), Duration::from_secs(self.start_time()));
-            status.listeners =
-                Some(Listeners { ports, any, start_time: Some(start_time), ..Listeners::default() }.into());
-        }
-        status
+        let checks = &self.agent.checks;
+        let started = Timestamp(now.0 - self.process.age * 1_000_000);
+        let status = match &self.exit {
+            None => checks.status(&self.agent.assignment, started),
+            Some((state, cause)) => TaskStatus {
+                cause: Some(cause.clone()),
+                health: checks.health,
+                started: (*state != TaskState::Rejected).then_some(started),
+                finished: Some(now),
+                healthy_for: checks.healthy_before_failure(),
+                killed_after: self.was_killed().then_some(self.agent.assignment.spec.stop_grace_period),
+                ..TaskStatus::new(*state, now)
+            },
+        };
+        TaskStatus { local_restarts: self.local_restarts.clone(), ..status }
     }
 }
 
@@ -266,6 +196,9 @@ impl Container {
 pub(super) struct Hosts {
     /// Oldest first. Those that have exited stay as long as their replica exists.
     pub(super) containers: Vec<Container>,
+    pub(super) environment: Environment,
+    /// The service that others need.
+    pub(super) peer: Option<ServiceId>,
     pub(super) off: BTreeSet<NodeId>,
     /// The node with each volume's current data. [`PROJECT`] has none until a container writes to it.
     pub(super) data: BTreeMap<VolumeName, NodeId>,
@@ -290,6 +223,42 @@ impl Hosts {
             replicas.entry(&container.slot).or_default().push(container);
         }
         replicas
+    }
+
+    /// Returns whether an agent may have something to report.
+    pub(super) fn advance(&mut self, seconds: u64) -> bool {
+        self.observe_processes();
+        self.environment.now += seconds;
+        let mut has_changed = false;
+        for left in self.downloads.values_mut().filter(|left| **left > 0) {
+            *left = left.saturating_sub(seconds);
+            has_changed |= *left == 0;
+        }
+        for container in &mut self.containers {
+            has_changed |= container.advance(seconds, &mut self.environment);
+        }
+        has_changed
+    }
+
+    pub(super) fn observe_processes(&mut self) {
+        let running = self.containers.iter().filter(|container| container.exit.is_none());
+        self.environment.observe(running.map(|container| &container.process), self.peer.as_ref());
+    }
+
+    /// Whether nothing changes as time passes.
+    pub(super) fn is_steady(&self) -> bool {
+        self.environment.is_calm()
+            && !self.environment.is_peer_absent
+            && self.downloads.values().all(|left| *left == 0)
+            && self.containers.iter().all(|container| container.exit.is_some() || container.is_steady())
+    }
+
+    /// Whether one of the service's containers gets traffic, and all that do work.
+    pub(super) fn serves_clients(&self, service: &ServiceId) -> bool {
+        let running = self.containers.iter().filter(|run| run.exit.is_none() && run.service == *service);
+        // The plain orchestrator does not see a container that exits within a second either.
+        let mut routed = running.filter(|run| run.gets_traffic() && run.app != App::ExitsAtOnce).peekable();
+        routed.peek().is_some() && routed.all(|container| container.process.works(&self.environment))
     }
 
     pub(super) fn running(&mut self) -> impl Iterator<Item = &mut Container> {

@@ -1,26 +1,34 @@
-//! Runs the planner, the volume moves and the agents against the model of the hosts.
+//! Runs the planner, the autoscaler, the volume moves, the agents and rctl against the model of the hosts.
 
 use std::{collections::BTreeMap, time::Duration};
 
+use roster_controller_autoscaler::{Load, Samples};
 use roster_controller_core::state::{
     ClusterState, CopyReason, MovePhase,
     command::{Command, Outcome},
     preparation::PreparationFailure,
 };
 use roster_model::{
+    assignment::Assignment,
     cause::Cause,
-    id::{NodeId, VolumeName},
-    spec::ServiceSpec,
+    id::{NodeId, ServiceId, VolumeName},
+    spec::{MILLI, ServiceSpec},
     task::{Desired, Task, TaskReport, TaskStatus},
 };
 
 use super::{
+    agent::Agent,
     checker::Checker,
-    hosts::{App, Container, Hosts, PROJECT},
+    client::Client,
+    hosts::{BAD_NODE, Container, Hosts, PROJECT},
+    programs::{App, Process, Program},
 };
 use crate::{VolumeGroup, world::World};
 
 const MAX_ROUNDS: usize = 200;
+const QUIET_SECONDS: u64 = 3600;
+/// The leader polls what a volume move waits for, so the planner requests no wake-up for it.
+const MOVE_POLL_SECONDS: u64 = 30;
 
 #[derive(Debug, Default)]
 pub(super) struct Simulation {
@@ -28,6 +36,15 @@ pub(super) struct Simulation {
     pub(super) hosts: Hosts,
     /// The user's Compose file.
     pub(super) file: BTreeMap<&'static str, ServiceSpec>,
+    /// The services of the history. Empty: all.
+    pub(super) services: Vec<&'static str>,
+    /// The last apply, if the history waits for it.
+    pub(super) client: Option<Client>,
+    /// A service with `x-autoscale`, and the number of replicas that its load needs.
+    pub(super) demand: Option<(ServiceId, u32)>,
+    samples: Samples,
+    /// When the leader must act although nothing is reported, in seconds since the history began.
+    next_wake: Option<u64>,
 }
 
 impl Simulation {
@@ -44,34 +61,90 @@ impl Simulation {
         Checker { world: &self.world, hosts: &self.hosts, file: &self.file }
     }
 
-    pub(super) fn run(&mut self, mut seconds: u64) {
+    pub(super) fn now(&self) -> u64 {
+        self.hosts.environment.now
+    }
+
+    pub(super) fn run(&mut self, seconds: u64) {
+        self.run_observed(seconds, |_| {});
+    }
+
+    /// `observe` is called at least after every second in which something has changed.
+    pub(super) fn run_observed(&mut self, seconds: u64, mut observe: impl FnMut(&Self)) {
         // These are the stops that the user's command asked for.
         self.signal_stops();
-        self.run_agents();
-        loop {
-            assert!((0..MAX_ROUNDS).any(|_| !self.round()), "the cluster keeps changing while no time passes");
-            self.checker().check_status();
-            if seconds == 0 {
-                return;
-            }
-            let wake = self.world.think().next_wake.map(|at| at.since(self.world.now).as_secs().max(1));
-            let changes = self.hosts.containers.iter().filter_map(Container::seconds_to_next_change);
-            let downloads = self.hosts.downloads.values().copied().filter(|left| *left > 0);
-            // The leader polls what a volume move waits for, so the planner requests no wake-up for it.
-            let move_poll = self.world.state.volume_moves.values().any(|moved| moved.is_active()).then_some(30);
-            let step = changes.chain(wake).chain(downloads).chain(move_poll).fold(seconds, u64::min);
+        self.settle();
+        observe(self);
+        let end = self.now() + seconds;
+        while self.now() < end {
+            let is_waiting = self.client.as_ref().is_some_and(|client| client.exit.is_none());
+            let step = match self.hosts.is_steady() && !is_waiting && self.unmet_demand().is_none() {
+                true => end.min(self.next_wake.unwrap_or(end)) - self.now(),
+                false => 1,
+            };
             self.world.advance(Duration::from_secs(step));
-            self.hosts.running().for_each(|container| container.advance(step));
-            self.hosts.downloads.values_mut().for_each(|left| *left = left.saturating_sub(step));
-            self.run_agents();
-            seconds -= step;
+            let has_changed = self.hosts.advance(step) | self.autoscale();
+            let is_due = self.next_wake.is_some_and(|time| time <= self.now());
+            if has_changed && self.run_agents() || is_due {
+                self.settle();
+            }
+            self.notify_client();
+            observe(self);
         }
+    }
+
+    /// Call it once the services have converged.
+    pub(super) fn check_quiet_period(&mut self) {
+        let before = self.world.events.len();
+        self.run(QUIET_SECONDS);
+        let events = &self.world.events[before..];
+        assert!(events.is_empty(), "the cluster violates \"nothing changes after convergence\" with {events:#?}");
+    }
+
+    /// Runs the agents and the leader until neither has anything to do.
+    fn settle(&mut self) {
+        self.run_agents();
+        assert!((0..MAX_ROUNDS).any(|_| !self.round()), "the cluster keeps changing while no time passes");
+        self.checker().check_status();
+        let wake = self.world.next_wake.map(|time| time.since(self.world.now).as_secs_f64().ceil().max(1.0) as u64);
+        let has_move = self.world.state.volume_moves.values().any(|moved| moved.is_active());
+        let downloads = self.hosts.downloads.values().copied().filter(|left| *left > 0);
+        let wait = wake.into_iter().chain(has_move.then_some(MOVE_POLL_SECONDS)).chain(downloads).min();
+        self.next_wake = wait.map(|seconds| self.now() + seconds);
+    }
+
+    fn notify_client(&mut self) {
+        if let Some(client) = &mut self.client {
+            client.observe(&self.world, self.hosts.environment.now);
+        }
+    }
+
+    fn unmet_demand(&self) -> Option<(ServiceId, u32)> {
+        self.demand.clone().filter(|(service, demand)| self.world.state.services[service].replicas() != Some(*demand))
+    }
+
+    /// Takes the autoscaler's sample of this second. Returns whether the replica count has changed.
+    fn autoscale(&mut self) -> bool {
+        let Some((id, demand)) = self.unmet_demand() else { return false };
+        let service = &self.world.state.services[&id];
+        let from = service.replicas().unwrap();
+        // The metric comes from another service, so no replica is unmeasured.
+        let load = Load { total: u64::from(demand) * MILLI, measured: from, ..Load::default() };
+        let time = Duration::from_secs(self.now());
+        let Some(decision) = self.samples.decide(service.spec.autoscale.as_ref().unwrap(), from, load, time) else {
+            return false;
+        };
+        self.world.apply(Command::Autoscale { service: id, from, to: decision.to, why: decision.why });
+        self.next_wake = Some(self.now());
+        true
     }
 
     /// Returns whether anything happened.
     fn round(&mut self) -> bool {
         let before = self.world.state.clone();
+        self.notify_client();
         let mut has_changed = !self.world.plan().is_empty();
+        self.notify_client();
         self.check_stops(&before);
         has_changed |= self.finish_downloads();
         let moves: Vec<_> = self.world.state.volume_moves.values().filter(|it| it.is_active()).cloned().collect();
@@ -118,18 +191,22 @@ impl Simulation {
 
     fn check_stops(&mut self, before: &ClusterState) {
         for container in self.signal_stops() {
-            self.checker().check_stop_reason(&container, before);
-            self.checker().check_stop(&container);
+            if container.answers() {
+                self.checker().check_stop_reason(&container, before);
+                self.checker().check_stop(&container);
+            } else {
+                self.checker().check_interruption(&container);
+            }
         }
     }
 
-    /// Returns the containers that served until now.
+    /// Returns the containers that were meant to run until now.
     fn signal_stops(&mut self) -> Vec<Container> {
         let mut stopped = Vec::new();
         for container in self.hosts.running().filter(|container| container.stop.is_none()) {
             if let Desired::Stop(reason) = &self.world.state.tasks[&container.task].desired {
-                container.stop = Some((reason.clone(), container.age));
-                stopped.extend(container.answers().then(|| container.clone()));
+                container.stop = Some((reason.clone(), container.process.age));
+                stopped.push(container.clone());
             }
         }
         stopped
@@ -165,13 +242,21 @@ impl Simulation {
             self.start(task, node);
         }
         let container = self.hosts.containers.iter_mut().rfind(|container| container.task == task.id)?;
-        container.handling = task.status.handling;
-        container.advance(0);
-        container.has_answered |= container.answers();
+        let service_version = self.world.state.services[&task.service].version;
+        if std::mem::replace(&mut container.assigned_version, service_version) != service_version {
+            container.agent.reassign(assignment(&self.world.state, task, node));
+        }
+        let handling = &mut container.agent.assignment.handling;
+        *handling = handling.and(Some(task.status.handling));
+        container.advance(0, &mut self.hosts.environment);
         let status = container.status(self.world.now);
-        let observed =
-            |status: &TaskStatus| (status.state, status.health, status.readiness, status.local_restart_count());
-        (observed(&status) != observed(&task.status)).then(|| TaskReport { task: task.id.clone(), status })
+        container.is_up = status.is_up();
+        if container.is_up {
+            container.answered_at.get_or_insert(container.process.age);
+        }
+        let has_new_cause = std::mem::replace(&mut container.reported_cause, status.cause.clone()) != status.cause;
+        self.hosts.observe_processes();
+        (has_new_cause || has_news(&status, &task.status)).then(|| TaskReport { task: task.id.clone(), status })
     }
 
     fn start(&mut self, task: &Task, node: &NodeId) {
@@ -185,9 +270,11 @@ impl Simulation {
             "{} cannot run on {node}",
             task.name()
         );
-        let app = App::from_image(&spec.image);
-        let mut set = self.world.state.assignment_set(node);
-        self.world.state.add_start_settings(node, &mut set);
+        let is_job = self.world.state.services[&task.service].spec.job;
+        let program = self.hosts.environment.program(spec, is_job);
+        let app = if self.hosts.broken.contains(&task.service) { App::ExitsAtOnce } else { program.app };
+        let is_on_bad_node = app == App::UnhealthyOnBadNode && node.as_str() == BAD_NODE;
+        let program = Program { app: if is_on_bad_node { App::NeverHealthy } else { app }, ..program };
         let container = Container {
             task: task.id.clone(),
             service: task.service.clone(),
@@ -195,20 +282,22 @@ impl Simulation {
             version: task.spec_version,
             image: spec.image.clone(),
             node: node.clone(),
-            app: if self.hosts.broken.contains(&task.service) { App::ExitsAtOnce } else { app },
-            has_probes: spec.healthcheck.is_some(),
-            is_job: self.world.state.services[&task.service].spec.job,
+            app,
+            process: Process::new(program, task.service.clone(), task.slot.clone(), spec.image.clone(), is_job),
+            agent: Agent::new(assignment(&self.world.state, task, node), None),
+            is_job,
             volume: spec.volumes_in(&task.slot).next(),
-            age: 0,
+            started: self.now(),
             is_move: self
                 .hosts
                 .running()
                 .any(|it| (&it.service, &it.slot, it.version) == (&task.service, &task.slot, task.spec_version)),
             is_overloaded: false,
-            has_answered: false,
-            awaited: set.tasks[&task.id].awaited_listeners.clone(),
-            is_update: set.tasks[&task.id].update_retries.is_some(),
-            handling: task.status.handling,
+            answered_at: None,
+            is_up: false,
+            unhealthy_at: None,
+            reported_cause: None,
+            assigned_version: self.world.state.services[&task.service].version,
             is_isolated: false,
             is_orphaned: false,
             was_held: false,
@@ -234,4 +323,20 @@ impl Simulation {
         }
         self.hosts.containers.push(container);
     }
+}
+
+fn assignment(state: &ClusterState, task: &Task, node: &NodeId) -> Assignment {
+    let mut set = state.assignment_set(node);
+    set.tasks.retain(|id, _| *id == task.id);
+    state.add_start_settings(node, &mut set);
+    set.tasks.remove(&task.id).unwrap()
+}
+
+fn has_news(observed: &TaskStatus, known: &TaskStatus) -> bool {
+    observed.state != known.state
+        || observed.health != known.health
+        || observed.readiness != known.readiness
+        || observed.impairment != known.impairment
+        || observed.local_restart_count() != known.local_restart_count()
+        || observed.has_come_up() && observed.listeners != known.listeners
 }

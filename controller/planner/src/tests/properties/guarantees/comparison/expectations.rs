@@ -1,0 +1,272 @@
+//! What Roster must do as well as the plain orchestrator. Each exception says which data or availability it protects.
+//!
+//! All times are seconds.
+
+use super::{
+    super::{
+        hosts::Container,
+        programs::{Absence, App, Fault, Ports, Program, STOP_GRACE_PERIOD},
+    },
+    Comparison,
+    histories::{Probe, Step},
+};
+
+/// How long new connections wait for an only replica.
+const CONNECTION_HOLD: u64 = 30;
+/// A correct version converges if its obstacle and the start of the earlier version take no longer.
+const BRIEF_FAILURE: u64 = 15;
+/// A service without a healthcheck gets this long to become usable for others.
+const PEER_START: u64 = 30;
+const MAX_BACKOFF: u64 = 60;
+const OVERLOAD_GRACE: u64 = 15;
+const RECOVERY_TIMEOUT: u64 = 180;
+const LONG_START: u64 = 300;
+
+impl Comparison {
+    #[track_caller]
+    fn require(&self, holds: bool, rule: &str) {
+        if !holds {
+            eprintln!("Roster: {:?}\nplain: {:?}\nsteps: {:?}", self.roster_timeline, self.plain_timeline, self.steps);
+            eprintln!("apply: {:?}", self.roster.client.as_ref().map(|client| client.exit));
+            for run in &self.roster.hosts.containers {
+                let (name, age) = (format!("{}.{}", run.service.name, run.slot), run.process.age);
+                eprintln!(
+                    "{name} {} from {} for {age}, up {:?}: {:?}",
+                    run.image, run.started, run.answered_at, run.exit
+                );
+            }
+        }
+        self.roster.checker().require(holds, rule, &self.web);
+    }
+
+    fn containers(&self) -> impl DoubleEndedIterator<Item = &Container> {
+        self.roster.hosts.containers.iter().filter(|run| run.service == self.web)
+    }
+
+    fn has_step(&self, is_meant: impl Fn(&Step) -> bool) -> bool {
+        self.steps.iter().any(|(step, _)| is_meant(step))
+    }
+
+    /// The versions of `web`, oldest first.
+    fn programs(&self) -> impl Iterator<Item = Program> {
+        let releases = self.steps.iter().filter_map(|(step, _)| match step {
+            Step::Release(program, _) => Some(*program),
+            _ => None,
+        });
+        [self.setup.program].into_iter().chain(releases)
+    }
+
+    fn longest_start(&self) -> u64 {
+        self.programs().map(|program| program.start + program.migration + program.lease).max().unwrap()
+    }
+
+    /// The index and the time of the last apply that has changed the file.
+    fn last_change(&self) -> Option<(usize, u64)> {
+        let is_change = |step: &Step| match step {
+            Step::Release(..) => true,
+            Step::MistypeProbe => self.setup.probe != Probe::None,
+            _ => false,
+        };
+        let index = self.steps.iter().rposition(|(step, _)| is_change(step))?;
+        Some((index, self.steps[index].1))
+    }
+
+    /// When the last step has ended.
+    fn calm_since(&self) -> u64 {
+        let end = |(step, time): &(Step, u64)| match step {
+            Step::Outage(seconds) | Step::Overload(_, seconds) => time + seconds,
+            _ => *time,
+        };
+        self.steps.iter().map(end).max().unwrap()
+    }
+
+    /// Where the plain orchestrator serves again, so does Roster, at most a stated time later.
+    pub(super) fn check_recovery(&self) {
+        let plain = self.plain_timeline.serving_since().max(self.calm_since());
+        if plain > self.roster.now() - super::AFTER / 2 {
+            return;
+        }
+        let deadline = plain + self.allowed_delay();
+        self.require(self.roster_timeline.serving_since() <= deadline, "it serves again soon after the plain one");
+    }
+
+    fn allowed_delay(&self) -> u64 {
+        let (interval, timeout) = self.setup.probe_times();
+        // The two may probe at different moments, and one replica is restarted before the others.
+        let restart = STOP_GRACE_PERIOD + self.longest_start() + 10;
+        let mut delay = interval + timeout + restart;
+        let has_fault = |fault| self.has_step(|step| matches!(step, Step::Fail(own, _) if *own == fault));
+        // Availability under overload: if the first restart does not help, the others wait for twice its usual time.
+        if has_fault(Fault::HoldsLock) || self.steps.len() > 1 {
+            delay += 2 * restart;
+        }
+        // Availability under overload: after a replica has recovered by itself, the others get the time for that too.
+        if self.steps.len() > 1 {
+            delay += OVERLOAD_GRACE;
+        }
+        // Availability under overload: a probe gets longer, which tells a hang from a queue.
+        if has_fault(Fault::Hangs) {
+            delay += timeout + (9 * timeout).min(30);
+        }
+        // Availability under overload: restarting replicas that respond late, or whose last restart has not helped,
+        // takes capacity away.
+        let keeps_failing =
+            self.containers().any(|run| run.unhealthy_at.is_some() && run.answered_at.is_some() && !run.has_run_well());
+        if has_fault(Fault::Slow) || keeps_failing && self.setup.replicas > 1 {
+            delay += 2 * RECOVERY_TIMEOUT;
+        }
+        // Data: the members of a database restart one at a time.
+        if self.setup.has_volume && self.setup.replicas > 1 {
+            delay += u64::from(self.setup.replicas) * RECOVERY_TIMEOUT;
+        }
+        // Data: a start that may be a recovery or a migration is not interrupted.
+        if self.containers().any(|run| run.answered_at.is_none() && run.process.age > 3 * interval) {
+            delay += self.start_allowance();
+        }
+        // Both back off, but their attempts fall at different moments.
+        if self.containers().filter(|run| run.process.exit_code.is_some()).count() > 1 {
+            delay += MAX_BACKOFF;
+        }
+        delay
+    }
+
+    /// How long Roster may wait for a container that does not come up.
+    fn start_allowance(&self) -> u64 {
+        let (interval, timeout) = self.setup.probe_times();
+        let may_migrate = self.setup.has_volume || self.last_change().is_some();
+        let first = if may_migrate { LONG_START } else { 3 * (interval + timeout) + 2 * self.longest_start() };
+        // Availability of a slow program: each interrupted start doubles the next allowance.
+        let is_interrupted = |run: &&Container| run.answered_at.is_none() && run.unhealthy_at.is_some();
+        first << self.containers().filter(is_interrupted).count().min(6)
+    }
+
+    /// Where the plain orchestrator completes an update within a minute, so does Roster.
+    pub(super) fn check_completion(&self) {
+        let Some((index, applied)) = self.last_change() else { return };
+        let has_replicas = !self.plain.services[&self.web].replicas.is_empty();
+        if has_replicas && self.plain_timeline.complete_since.is_some_and(|time| time <= applied + 60) {
+            let is_complete = self.roster_timeline.complete_since.is_some();
+            self.require(is_complete || self.looks_like_a_mistake(index), "it completes what the plain one does");
+        }
+    }
+
+    /// Availability after a mistake: Roster stops a correct update that it cannot tell from a wrong one in time.
+    fn looks_like_a_mistake(&self, index: usize) -> bool {
+        let (Step::Release(program, _), applied) = self.steps[index] else { return false };
+        let earlier: Vec<Program> = self.programs().take(self.programs().count() - 1).collect();
+        let earlier_start =
+            self.containers().filter(|run| run.started < applied).filter_map(Container::start_time).max();
+        let earlier_start = earlier_start.unwrap_or_default();
+        // Its exits outlast the time for which connections wait, and no other service explains them.
+        let outage = self.roster.hosts.environment.outage_end.saturating_sub(applied);
+        let outage = if program.dependency.is_some() { outage } else { 0 };
+        let obstacle = program.lease.max(outage);
+        let fails_for_long = obstacle > 0 && obstacle + earlier_start > BRIEF_FAILURE;
+        // It is late on its port or for its probe, although it listens where the earlier version did not.
+        let has_new_port = earlier.iter().any(|earlier| earlier.ports != program.ports);
+        let seems_started = program.ports == Ports::AtOnce || has_new_port && program.ports != Ports::WhenReady;
+        let is_late = program.start + program.migration > BRIEF_FAILURE || program.dependency == Some(Absence::Waits);
+        // A service that it needs is unusable for long, and has no healthcheck that would show that.
+        let peers = Vec::from_iter(self.steps.iter().filter_map(|(step, _)| match step {
+            Step::Release(_, peer) => *peer,
+            _ => None,
+        }));
+        let has_silent_peer = peers.last().filter(|_| program.dependency.is_some()).is_some_and(|peer| {
+            let is_awaited = peers.len() == 1 || peer.is_in_depends_on;
+            !peer.has_healthcheck && peer.program.start > if is_awaited { PEER_START } else { BRIEF_FAILURE }
+        });
+        // The history has broken the new version.
+        let is_broken = self.has_step(|step| {
+            matches!(step, Step::Fail(..) | Step::SpoilNextStart)
+                || self.setup.rolls_back && matches!(step, Step::Crash(_) | Step::Overload(..))
+        });
+        fails_for_long || seems_started && is_late || has_silent_peer || is_broken
+    }
+
+    /// Exit code 0 means that what served still serves, and no failure is reported just before a success.
+    pub(super) fn check_exit_code(&self) {
+        let Some(client) = &self.roster.client else { return };
+        let (_, applied) = self.steps[self.steps.len() - 1];
+        let Some(exit) = client.exit else {
+            return self.require(self.roster.now() < applied + super::AFTER, "apply ends");
+        };
+        if exit.is_success {
+            let has_served = self.roster_timeline.serves_at(applied - 1) && self.roster_timeline.serves_at(applied);
+            let still_serves = self.roster_timeline.serves_at(exit.time);
+            self.require(
+                !has_served || still_serves || self.is_unobservable(exit.time),
+                "exit code 0 means that it serves",
+            );
+        } else if self.roster_timeline.complete_since.is_some_and(|time| (exit.time..exit.time + 30).contains(&time)) {
+            let has_no_replicas = self.plain.services[&self.web].replicas.is_empty();
+            let is_excused =
+                has_no_replicas || self.last_change().is_none_or(|(index, _)| self.looks_like_a_mistake(index));
+            self.require(is_excused, "no failure is reported for an update that is about to succeed");
+        }
+    }
+
+    /// Whether the service may have been broken at this time without a probe having noticed.
+    fn is_unobservable(&self, time: u64) -> bool {
+        let has_probe = self.setup.probe != Probe::None;
+        let answers_errors = |program: Program| program.app == App::NeverHealthy || program.ports == Ports::AtOnce;
+        let has_peer = self.has_step(|step| matches!(step, Step::Release(_, Some(_))));
+        let needs_others = self.programs().any(|program| program.dependency.is_some());
+        let has_no_load = self.steps.iter().any(|(step, at)| matches!(step, Step::Demand(0)) && *at <= time);
+        !has_probe && self.programs().any(answers_errors)
+            || needs_others && (has_peer || self.has_step(|step| matches!(step, Step::Outage(_))))
+            || has_no_load
+    }
+
+    /// After a mistake that an agent can see, the earlier version serves again.
+    pub(super) fn check_mistake(&self) {
+        let Some((index, applied)) = self.last_change() else { return };
+        let is_only_event =
+            |(other, (step, _)): (usize, &(Step, u64))| other == index || matches!(step, Step::Demand(_));
+        if !self.steps.iter().enumerate().all(is_only_event) || self.plain.services[&self.web].replicas.is_empty() {
+            return;
+        }
+        let (step, _) = self.steps[index];
+        let exits = matches!(step, Step::Release(Program { app: App::ExitsAtOnce | App::NeverStarts, .. }, _));
+        // Data: the earlier version does not run on what another program may have migrated.
+        let can_go_back = exits && !self.setup.has_volume || matches!(step, Step::MistypeProbe);
+        if !can_go_back {
+            return;
+        }
+        self.require(self.roster_timeline.serving_since() < u64::MAX, "it serves again after a mistake");
+        if self.steps.len() > 1 {
+            return;
+        }
+        let first = self.setup.program;
+        if let Step::Release(_, None) = step {
+            let limit = STOP_GRACE_PERIOD + CONNECTION_HOLD.max(first.start + 10) + first.lease;
+            let is_over_soon = self.roster_timeline.serving_since() <= applied + limit;
+            self.require(is_over_soon, "the outage after a mistake ends while connections wait, and does not repeat");
+        }
+        let (interval, _) = self.setup.probe_times();
+        let detection = match step {
+            // Data: after a kill or a crash, the start may be a recovery.
+            Step::MistypeProbe
+                if self.setup.has_volume && (first.lease > 0 || self.containers().any(Container::was_killed)) =>
+            {
+                LONG_START + interval.max(30)
+            }
+            Step::MistypeProbe if self.setup.probe == Probe::Readiness => 120,
+            Step::MistypeProbe => 3 * interval + CONNECTION_HOLD,
+            Step::Release(_, Some(peer)) => MAX_BACKOFF + PEER_START + 2 * peer.program.start,
+            _ => CONNECTION_HOLD,
+        };
+        let limit = applied + detection + 2 * (STOP_GRACE_PERIOD + first.lease) + 4 * first.start;
+        let exit = self.roster.client.as_ref().unwrap().exit.unwrap();
+        self.require(!exit.is_success && exit.time <= limit, "apply reports a mistake when it is known");
+    }
+
+    /// Restarts do not turn an overload into an outage.
+    pub(super) fn check_overload(&self) {
+        let [(Step::Overload(..), began)] = self.steps[..] else { return };
+        // Readiness probes take all replicas out of load balancing, as their file asks.
+        // Availability after a lock: a restart that waits for a lease misses its deadline, and the others follow.
+        if self.setup.replicas > 1 && self.setup.probe != Probe::Readiness && self.setup.program.lease == 0 {
+            self.require(self.roster_timeline.serving_since() <= began, "an overload causes no outage");
+        }
+    }
+}

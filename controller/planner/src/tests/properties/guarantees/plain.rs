@@ -1,0 +1,151 @@
+//! A plain orchestrator, with which Roster is compared. It replaces one replica at a time, restarts whatever exits or
+//! turns unhealthy, and never goes back.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use roster_agent_health::verdict::{self, Check, ProbeResult, Verdict};
+use roster_model::{
+    id::{ServiceId, Slot},
+    spec::{RestartPolicy, TaskSpec},
+    task::Health,
+};
+
+use super::programs::{App, Environment, Process};
+
+/// A replica without a probe counts as up after this many seconds.
+const MONITOR: u64 = 5;
+
+#[derive(Debug, Default)]
+pub(super) struct Plain {
+    pub(super) environment: Environment,
+    pub(super) services: BTreeMap<ServiceId, Service>,
+    /// The service that the others need.
+    pub(super) peer: Option<ServiceId>,
+}
+
+#[derive(Debug)]
+pub(super) struct Service {
+    pub(super) spec: TaskSpec,
+    pub(super) replicas: Vec<Replica>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Replica {
+    pub(super) container: Option<Container>,
+    failures: u32,
+    next_start: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Container {
+    pub(super) process: Process,
+    pub(super) spec: TaskSpec,
+    /// Its healthcheck, or else its readiness probe.
+    check: Option<Check>,
+    verdict: Verdict,
+    next_probe: u64,
+}
+
+impl Plain {
+    /// Runs for a second, or until `end` if nothing changes any more.
+    pub(super) fn run_until(&mut self, end: u64) {
+        let seconds = if self.is_steady() { end - self.environment.now } else { 1 };
+        let containers =
+            self.services.values().flat_map(|service| &service.replicas).flat_map(|replica| &replica.container);
+        self.environment.observe(containers.map(|container| &container.process), self.peer.as_ref());
+        self.environment.now += seconds;
+        for (id, service) in &mut self.services {
+            service.replace_one();
+            for (slot, replica) in (1..).map(Slot::Replica).zip(&mut service.replicas) {
+                if replica.container.is_none() && replica.next_start <= self.environment.now {
+                    replica.container = Some(Container::new(id, slot, &service.spec, &self.environment));
+                }
+                replica.supervise(seconds, &mut self.environment);
+            }
+        }
+    }
+
+    fn is_steady(&self) -> bool {
+        let replicas = self.services.values().flat_map(|service| &service.replicas);
+        let mut containers = replicas.flat_map(|replica| &replica.container);
+        self.environment.is_calm()
+            && self.services.keys().all(|id| self.is_complete(id))
+            && containers.all(|container| container.process.is_steady() && container.verdict.failures() == 0)
+    }
+
+    /// Whether every replica works with the latest spec.
+    pub(super) fn is_complete(&self, id: &ServiceId) -> bool {
+        let service = &self.services[id];
+        let works = |container: &Container| {
+            container.is_up() && container.process.works(&self.environment) && container.spec == service.spec
+        };
+        service.replicas.iter().all(|replica| replica.container.as_ref().is_some_and(works))
+    }
+
+    /// Whether a replica gets traffic, and all that do work.
+    pub(super) fn serves(&self, id: &ServiceId) -> bool {
+        let containers = self.services[id].replicas.iter().flat_map(|replica| &replica.container);
+        let mut routed = containers.filter(|container| container.check.is_none() || container.is_up()).peekable();
+        routed.peek().is_some() && routed.all(|container| container.process.works(&self.environment))
+    }
+}
+
+impl Service {
+    fn replace_one(&mut self) {
+        let is_updating = self.replicas.iter().any(|replica| {
+            replica.container.as_ref().is_none_or(|container| container.spec == self.spec && !container.is_up())
+        });
+        let is_outdated = |replica: &&mut Replica| replica.container.as_ref().is_some_and(|it| it.spec != self.spec);
+        if let Some(replica) = self.replicas.iter_mut().find(is_outdated).filter(|_| !is_updating) {
+            *replica = Replica::default();
+        }
+    }
+}
+
+impl Replica {
+    fn supervise(&mut self, seconds: u64, environment: &mut Environment) {
+        let Some(container) = &mut self.container else { return };
+        container.process.advance(seconds, container.is_up(), environment);
+        container.probe(environment);
+        let is_unhealthy = container.verdict.health() == Health::Unhealthy && container.spec.healthcheck.is_some();
+        if container.process.exit_code.is_some() || container.process.program.app == App::NeverStarts || is_unhealthy {
+            self.restart(environment.now);
+        }
+    }
+
+    pub(super) fn restart(&mut self, now: u64) {
+        let Some(Container { process, .. }) = self.container.take() else { return };
+        let policy = RestartPolicy::default();
+        self.failures = if process.age >= policy.window().as_secs() { 1 } else { self.failures + 1 };
+        self.next_start = now + policy.backoff(self.failures, false).as_secs();
+    }
+}
+
+impl Container {
+    fn new(service: &ServiceId, slot: Slot, spec: &TaskSpec, environment: &Environment) -> Self {
+        let readiness = spec.readiness.as_ref().and_then(verdict::resolve_readiness);
+        let check = verdict::resolve(spec.healthcheck.as_ref(), None).or(readiness);
+        let verdict = Verdict::new(Health::Starting);
+        Self {
+            process: Process::new(environment.program(spec, false), service.clone(), slot, spec.image.clone(), false),
+            spec: spec.clone(),
+            next_probe: check.as_ref().map_or(0, |check| verdict.pause(check, Duration::ZERO).as_secs()),
+            check,
+            verdict,
+        }
+    }
+
+    fn probe(&mut self, environment: &Environment) {
+        let Some(check) = self.check.as_ref().filter(|_| self.process.age >= self.next_probe) else { return };
+        let test = &self.spec.healthcheck.as_ref().or(self.spec.readiness.as_ref()).unwrap().test;
+        let timeout = check.timeout.as_secs();
+        let (passed, took) = self.process.probe(test, timeout, timeout, environment);
+        let age = Duration::from_secs(self.process.age);
+        self.verdict.observe(check, ProbeResult { passed, output: String::new() }, age);
+        self.next_probe = self.process.age + took + self.verdict.pause(check, age).as_secs();
+    }
+
+    pub(super) fn is_up(&self) -> bool {
+        if self.check.is_some() { self.verdict.health() == Health::Healthy } else { self.process.age >= MONITOR }
+    }
+}
