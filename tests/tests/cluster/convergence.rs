@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::pids;
 
 /// The stack `shop`. Each service's `command` is a shell script.
-fn shop(mut services: Value) -> String {
+pub(super) fn shop(mut services: Value) -> String {
     for service in services.as_object_mut().unwrap().values_mut() {
         (service["image"], service["init"]) = (json!("roster-hello"), json!(true));
         service["command"] = json!(["sh", "-c", service["command"].as_str().unwrap_or("exec serve")]);
@@ -22,13 +22,13 @@ fn shop(mut services: Value) -> String {
 }
 
 #[track_caller]
-fn apply(cluster: &TestCluster, file: &str, flag: &str, code: i32) -> Output {
+pub(super) fn apply(cluster: &TestCluster, file: &str, flag: &str, code: i32) -> Output {
     let output = cluster.rctl(&["apply", flag, &cluster.spec(file).to_string_lossy()]);
     assert_eq!(output.code, code, "{output:?}");
     output
 }
 
-fn get(cluster: &TestCluster, port: u16, path: &str) -> std::io::Result<String> {
+pub(super) fn get(cluster: &TestCluster, port: u16, path: &str) -> std::io::Result<String> {
     cluster.done(cluster.lab.operator()).within(|| clients::get(cluster.host("h1").address(), port, path))
 }
 

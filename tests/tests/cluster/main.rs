@@ -21,6 +21,7 @@ mod failure;
 mod faults;
 mod guarantees;
 mod guestbook;
+mod health_repairs;
 mod hosts;
 mod http;
 mod http_metrics;
