@@ -73,14 +73,18 @@ fn has_worked(task: &Task) -> bool {
     }
 }
 
-/// However often an update fails, connections wait if the planner can bring the earlier version back.
 fn is_worth_waiting_for(service: &Service, task: &Task) -> bool {
-    task.attempt < BROKEN_AFTER || task.past.can_fall_back || service.rollout.on_trial
+    task.attempt < BROKEN_AFTER || can_go_back(service, task)
+}
+
+/// However an update fails, connections wait if the planner can bring the earlier version back.
+fn can_go_back(service: &Service, task: &Task) -> bool {
+    task.spec_version == service.spec_version && (task.past.can_fall_back || service.rollout.on_trial)
 }
 
 fn may_come_up(service: &Service, task: &Task) -> bool {
     !task.status.has_come_up()
         && is_worth_waiting_for(service, task)
-        && (task.status.health != Health::Unhealthy || task.past.can_fall_back)
+        && (task.status.health != Health::Unhealthy || can_go_back(service, task))
         && !matches!(task.status.cause, Some(Cause::NoNode { .. } | Cause::VolumeMissing { .. }))
 }
