@@ -96,7 +96,8 @@ impl Container {
         if self.agent.checks.health == Health::None && self.agent.assignment.spec.readiness.is_some() {
             return self.process.age >= window.as_secs();
         }
-        self.has_lasted(window.as_secs()) && self.agent.checks.healthy_for.is_none_or(|time| time >= window)
+        self.has_lasted(window.as_secs())
+            && self.agent.checks.healthy_before_failure().is_none_or(|time| time >= window)
     }
 
     /// Whether it has been up for so many seconds, or was until it exited.
