@@ -75,9 +75,10 @@ fn a_user_who_is_newer_than_a_restored_backup_has_no_access() {
     root.ok(&["cluster", "restore", "--force", &backup.to_string_lossy()]);
     let listed = wait::until("the restored controller", || {
         let listed = list_users(&cluster, "h1", &early, "30s");
-        if listed.code == 0 { Ok(listed.stdout) } else { Err(listed) }
+        // The controller serves its earlier state until it restarts.
+        if listed.code == 0 && !listed.stdout.contains("late") { Ok(listed.stdout) } else { Err(listed) }
     });
-    assert!(listed.contains("early") && !listed.contains("late"), "{listed}");
+    assert!(listed.contains("early"), "{listed}");
     let refused = list_users(&cluster, "h1", &late, "30s");
     assert!(refused.code == 1 && refused.stderr.contains("`rctl user add late --role admin`"), "{refused:?}");
 
