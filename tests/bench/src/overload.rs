@@ -56,7 +56,7 @@ struct Counts {
 }
 
 struct Outcome {
-    /// Of the clients that cause the overload.
+    /// The requests of the clients that cause the overload.
     counts: Counts,
     availability: Availability,
 }

@@ -100,7 +100,7 @@ impl Comparison {
         if has_fault(Fault::HoldsLock) || self.steps.len() > 1 {
             delay += 2 * restart;
         }
-        // Availability under overload: after a replica has recovered by itself, the others get the time for that too.
+        // Availability under overload: after a replica has recovered without a restart, the others get longer too.
         if self.steps.len() > 1 {
             delay += OVERLOAD_GRACE;
         }
