@@ -15,7 +15,7 @@ interface Service {
   schemes: Record<string, string>;
   wanted: number; up: number; updated: number; finished: number; spec_version: number;
   converged: boolean; removing: boolean; stopped: boolean; applied: boolean; job: boolean; container: boolean;
-  waits: string | null; data_warnings?: string[]; updated_at: string;
+  waits: string | null; data_warnings?: string[]; health_warnings?: string[]; updated_at: string;
   rollout: "done" | "updating" | "paused" | "canary" | "rolled_back" | "undone" | "failed";
   autoscale?: { min: number; max: number };
   metrics?: string[]; proxied?: boolean;

@@ -45,6 +45,7 @@ function summary(id, service) {
     ["Ports", (service.ports.length || service.routes?.length) && portLinks(id, service)],
     ["Autoscaling", autoscale && `${autoscale.min} to ${autoscale.max} replicas`],
     ["Status", service.waits],
+    ["Health", service.health_warnings?.join("; ")],
     ["Data", service.data_warnings?.join("; ")],
   ]);
 }
