@@ -259,8 +259,7 @@ unpack_package() (
 # for_dependencies DIRECTORY COMMAND...: runs the command in a target directory's debug build, with the paths of the
 # third-party crates.
 for_dependencies() (
-    cd "$1/debug" && find build .fingerprint deps -mindepth 1 -maxdepth 1 \( -type d -o -name '*.*' \) \
-        ! -name '*roster*' ! -name '*rctl*' ! -name '*.o' -exec "${@:2}" {} +
+    cd "$1/debug" && find build -mindepth 1 -maxdepth 1 ! -name 'roster*' ! -name rctl -exec "${@:2}" {} +
 )
 
 # copy_dependencies DIRECTORY: fills a new target directory with the third-party crates that were built for the tests.

@@ -102,7 +102,8 @@ pub fn bin(name: &str) -> PathBuf {
         return Path::new(&directory).join(name);
     }
     let exe = std::env::current_exe().expect("a test knows its own path");
-    let directory = exe.ancestors().find(|path| path.join("roster-controller").exists()).unwrap_or_else(|| {
+    // Cargo's `build` directory, which contains the test, has a subdirectory named after each package.
+    let directory = exe.ancestors().find(|path| path.join("roster-controller").is_file()).unwrap_or_else(|| {
         panic!(
             "roster-controller is not built beside {}: run tests/run, or cargo build --workspace --bins",
             exe.display()

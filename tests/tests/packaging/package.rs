@@ -114,8 +114,8 @@ fn the_oldest_rust_that_is_promised_builds_every_dependency() {
 /// earlier commit's build scripts as current.
 fn separate_target_dir() -> PathBuf {
     let target = repository().join("target/install");
-    let script = r#"[ -d "$1" ] || { mkdir -p "$1/debug" && cd "$2" && cp -al deps build .fingerprint "$1/debug"; }
-rm -rf "$1"/debug/*/*roster* "$1"/debug/*/*rctl*"#;
+    let script = r#"[ -d "$1" ] || { mkdir -p "$1/debug" && cd "$2" && cp -al build "$1/debug"; }
+rm -rf "$1"/debug/build/roster* "$1"/debug/build/rctl"#;
     let built = bin("rctl");
     let copied =
         run(Command::new("sh").args(["-c", script, "sh"]).arg(&target).arg(built.parent().expect("a directory")));
