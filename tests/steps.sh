@@ -29,19 +29,14 @@ obstacle() {
         return
     elif [ -n "$no_containers" ]; then
         echo "$no_containers"
-    elif contains "upgrade systemd setup" "$1" && ! releases &> /dev/null; then
+    elif contains "upgrade systemd setup" "$1" && ! has_released_commits; then
         echo "this clone lacks the released commits: run git fetch --unshallow"
     elif contains "vm systemd setup release" "$1" && [ "$(uname -m)" != x86_64 ]; then
         echo "its virtual machines need an x86-64 host"
     fi
 }
 
-# The commits to upgrade from: all releases with --all, and otherwise the newest.
-releases() {
-    local selection=(--max-count=1 --topo-order)
-    [ "$tier" != all ] || selection=(--no-walk)
-    cat tests/released/*/commit | xargs git rev-list "${selection[@]}"
-}
+has_released_commits() { cat tests/released/*/commit | xargs git rev-list --no-walk &> /dev/null; }
 
 main_mechanisms() { grep '^[a-z]' tests/main-mechanisms; }
 
@@ -157,9 +152,17 @@ run_vm() {
     skip "the step vm, because this host cannot get Debian's kernel package or QEMU"
 }
 
-build_releases() { releases | xargs -n 1 nice -n 19 tests/upgrade --build; }
+# for_releases COMMAND...: runs a form of tests/upgrade for the latest release, and with --all also for 0.5.0.
+for_releases() {
+    local code=0
+    "$@" || code=$?
+    [ "$tier" != all ] || "$@" "$(cat tests/released/f296b78/commit)" || code=$?
+    return "$code"
+}
 
-step_upgrade() { finish build_releases && releases | xargs -n 1 tests/upgrade; }
+build_releases() { for_releases nice -n 19 tests/upgrade --build; }
+
+step_upgrade() { finish build_releases && for_releases tests/upgrade; }
 
 run_lints() {
     [ "$tier" = quick ] || restore_dependencies target/lint
