@@ -6,6 +6,7 @@ use std::{
     path::PathBuf,
 };
 
+use digest_io::IoWrapper;
 use nix::fcntl::OFlag;
 use roster_agent_image::Digest;
 use roster_archive::{Node, Xattrs};
@@ -19,13 +20,13 @@ const BUFFER: u64 = 128 << 10;
 /// Hashes everything under `paths` that is not excluded. Parent directories affect the digest only if `with_parents` is
 /// set.
 pub(super) fn digest(tree: &Tree, paths: &[PathBuf], exclude: &Ignore, with_parents: bool) -> io::Result<Digest> {
-    let mut hasher = Sha256::new();
+    let mut hasher = IoWrapper(Sha256::new());
     for path in paths {
         let name = if with_parents { path.as_os_str() } else { path.file_name().unwrap_or_default() };
         word(&mut hasher, name.as_bytes());
         hash(&mut hasher, &Node::from_fd(tree.find(path, true)?)?, exclude)?;
     }
-    Ok(Digest::finished(hasher))
+    Ok(Digest::finished(hasher.0))
 }
 
 /// Whether a step leaves out this file below its source. An excluded directory may have files that are included again.
@@ -33,11 +34,11 @@ pub(super) fn is_excluded(node: &Node, exclude: &Ignore) -> bool {
     exclude.excludes_path(&node.path.to_string_lossy()) && !(node.is_dir() && exclude.takes_back())
 }
 
-fn hash(hasher: &mut Sha256, node: &Node, exclude: &Ignore) -> io::Result<()> {
+fn hash(hasher: &mut IoWrapper<Sha256>, node: &Node, exclude: &Ignore) -> io::Result<()> {
     // The metadata of a source directory itself is not copied.
     if node.depth > 0 || !node.is_dir() {
         for number in [node.stat.st_mode, node.stat.st_uid, node.stat.st_gid] {
-            hasher.update(number.to_le_bytes());
+            hasher.0.update(number.to_le_bytes());
         }
     }
     if node.is_dir() {
@@ -56,7 +57,7 @@ fn hash(hasher: &mut Sha256, node: &Node, exclude: &Ignore) -> io::Result<()> {
         Some(entry) if entry.kind.is_symlink() => word(hasher, &entry.link),
         Some(entry) if entry.kind.is_file() => {
             entry.xattrs.iter().flat_map(|(name, value)| [name, value]).for_each(|text| word(hasher, text));
-            hasher.update(node.size().to_le_bytes());
+            hasher.0.update(node.size().to_le_bytes());
             let data = node.open(OFlag::empty())?.take(node.size());
             io::copy(&mut BufReader::with_capacity(node.size().min(BUFFER) as usize, data), hasher)?;
         }
@@ -65,7 +66,7 @@ fn hash(hasher: &mut Sha256, node: &Node, exclude: &Ignore) -> io::Result<()> {
     Ok(())
 }
 
-fn word(hasher: &mut Sha256, word: &[u8]) {
-    hasher.update((word.len() as u64).to_le_bytes());
-    hasher.update(word);
+fn word(hasher: &mut IoWrapper<Sha256>, word: &[u8]) {
+    hasher.0.update((word.len() as u64).to_le_bytes());
+    hasher.0.update(word);
 }

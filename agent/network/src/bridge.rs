@@ -173,7 +173,7 @@ impl Bridge {
         {
             return Ok(false);
         }
-        let route = RouteMessageBuilder::<std::net::Ipv4Addr>::new()
+        let route = RouteMessageBuilder::<std::net::Ipv4Addr>::new_static()
             .destination_prefix(subnet.network(), subnet.prefix())
             .output_interface(index)
             .pref_source(subnet.gateway())

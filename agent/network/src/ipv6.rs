@@ -96,7 +96,7 @@ pub(super) async fn connect(
             inside.netlink.add_neighbour(own.index, UPLINK.of(host), mac).await?;
         }
         netlink.add_neighbour(bridge, UPLINK.of(router), ifname::container_mac(router)).await?;
-        inside.netlink.set_route(RouteMessageBuilder::<Ipv6Addr>::new().gateway(UPLINK.of(host))).await
+        inside.netlink.set_route(RouteMessageBuilder::<Ipv6Addr>::new_static().gateway(UPLINK.of(host))).await
     };
     steps.await.map_err(NetworkError::netlink("connect the containers' router by IPv6"))
 }
@@ -114,9 +114,9 @@ pub(super) fn leads_to_router(subnet: &Subnet6, host: Ipv4Addr) -> bool {
 }
 
 pub(super) fn destination(subnet: Subnet6) -> RouteMessageBuilder<Ipv6Addr> {
-    RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(subnet.network(), subnet.prefix())
+    RouteMessageBuilder::<Ipv6Addr>::new_static().destination_prefix(subnet.network(), subnet.prefix())
 }
 
 pub(super) fn host(address: Ipv6Addr) -> RouteMessageBuilder<Ipv6Addr> {
-    RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(address, 128)
+    RouteMessageBuilder::<Ipv6Addr>::new_static().destination_prefix(address, 128)
 }

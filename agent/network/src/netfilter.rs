@@ -2,10 +2,8 @@
 
 use std::io;
 
-use rtnetlink::{
-    packet_core::{DefaultNla, Emitable, NLA_F_NESTED, NLM_F_ACK, NLM_F_DUMP, NlasIterator},
-    sys::protocols::NETLINK_NETFILTER,
-};
+use nix::libc::NETLINK_NETFILTER;
+use rtnetlink::packet_core::{DefaultNla, Emitable, NLA_F_NESTED, NLM_F_ACK, NLM_F_DUMP, NlaBuffer, NlasIterator};
 
 use crate::netlink::synchronous::{Socket, request};
 
@@ -106,17 +104,23 @@ fn border(kind: u16, subsystem: u16) -> Vec<u8> {
 
 /// `header` is struct nfgenmsg.
 fn encoded(kind: u16, flags: u16, header: [u8; HEADER], attributes: &[DefaultNla]) -> Vec<u8> {
-    let mut payload = vec![0; HEADER + attributes.buffer_len()];
-    payload[..HEADER].copy_from_slice(&header);
-    attributes.emit(&mut payload[HEADER..]);
-    request(kind, flags, &payload)
+    request(kind, flags, &[&header[..], &encode_attributes(attributes)].concat())
+}
+
+fn encode_attributes(attributes: &[DefaultNla]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    attributes.emit(&mut bytes).expect("long lists are split into attributes of less than 64 KiB");
+    bytes
+}
+
+/// The attributes in a message or in a nested attribute. There are none if their lengths are invalid.
+pub(super) fn parse_attributes(attributes: &[u8]) -> impl Iterator<Item = NlaBuffer<'_>> {
+    NlasIterator::new(attributes).into_iter().flatten()
 }
 
 /// The value of the first attribute of this kind.
 pub(super) fn attribute(attributes: &[u8], kind: u16) -> Option<&[u8]> {
-    let found = NlasIterator::new(attributes).map_while(Result::ok).find(|attribute| attribute.kind() == kind)?;
-    let length = usize::from(found.length());
-    found.into_inner().get(4..length)
+    parse_attributes(attributes).find(|attribute| attribute.kind_bare() == kind).map(|attribute| attribute.value())
 }
 
 /// The value of a nested attribute.
@@ -126,8 +130,5 @@ pub(super) fn nested<'a>(attributes: &'a [u8], path: &[u16]) -> Option<&'a [u8]>
 
 /// Builds an attribute that contains nested attributes.
 pub(super) fn nest(kind: u16, inner: impl AsRef<[DefaultNla]>) -> DefaultNla {
-    let inner = inner.as_ref();
-    let mut value = vec![0; inner.buffer_len()];
-    inner.emit(&mut value);
-    DefaultNla::new(kind | NLA_F_NESTED, value)
+    DefaultNla::new(kind | NLA_F_NESTED, encode_attributes(inner.as_ref()))
 }

@@ -11,28 +11,28 @@ pub(crate) mod synchronous;
 mod tunnel;
 
 use std::{
-    io,
+    future, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     os::fd::{AsRawFd, BorrowedFd},
     sync::Arc,
     time::Duration,
 };
 
-use futures::TryStreamExt;
+use futures::{Stream, StreamExt, TryStreamExt};
 use netlink_packet_route::{
     AddressFamily,
     address::{AddressAttribute, AddressHeaderFlags},
     link::{
-        InfoData, InfoKind, InfoPortKind, InfoVeth, InfoVxlan, LinkAttribute, LinkExtentMask, LinkFlags, LinkInfo,
+        InfoData, InfoKind, InfoPortKind, InfoVeth, InfoVxlan, LinkAttribute, LinkExtMask, LinkFlags, LinkInfo,
         LinkMessage, State,
     },
     neighbour::{NeighbourFlags, NeighbourState},
-    route::{RouteAddress, RouteAttribute, RouteHeader, RouteType},
+    route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteType},
 };
 use nix::errno::Errno;
 use rtnetlink::{
-    Error, Handle, LinkBridge, LinkBridgePort, LinkDelRequest, LinkMessageBuilder, LinkUnspec, LinkVeth,
-    RouteMessageBuilder, sys::AsyncSocket,
+    Error, Handle, LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, NeighbourMessageBuilder,
+    RouteMessageBuilder, proto::NetlinkProtoError, sys::AsyncSocket,
 };
 use tokio::sync::Mutex;
 
@@ -94,31 +94,58 @@ pub(super) struct VethPair<'a> {
 impl Netlink {
     /// Must be called within a tokio runtime, which then drives the socket until the last clone is dropped.
     pub(super) fn open() -> io::Result<Self> {
-        let (mut connection, handle, _) = rtnetlink::new_connection()?;
-        let number = connection.socket_mut().socket_mut().bind_auto()?.port_number();
+        let (connection, handle, _) = rtnetlink::new_connection()?;
+        let number = connection.socket_ref().socket_ref().bind_auto()?.port_number();
         tokio::spawn(connection);
         Ok(Self(handle, Arc::default(), number))
     }
 
     pub(super) async fn link(&self, name: &str) -> Result<Option<Link>, Error> {
-        let found = self.0.link().get().match_name(name).execute().try_next().await;
+        let found = self.0.link().dump().match_name(name).execute().try_next().await;
         Ok(absent_as_none(found)?.flatten().map(Link::from))
     }
 
     pub(super) async fn link_at(&self, index: u32) -> Result<Option<Link>, Error> {
-        let found = self.0.link().get().match_index(index).execute().try_next().await;
+        let found = self.0.link().dump().match_ifindex(index).execute().try_next().await;
         Ok(absent_as_none(found)?.flatten().map(Link::from))
+    }
+
+    /// Collects the messages of a dump. Repeats the dump if it is interrupted by a change, and skips messages that
+    /// cannot be decoded, so that an unusual interface of another program does not hide the rest.
+    async fn dump<T, S: Stream<Item = Result<T, Error>>>(&self, start: impl Fn(&Handle) -> S) -> Result<Vec<T>, Error> {
+        let _turn = self.1.lock().await;
+        for _ in 0..BACKGROUND_CHECKS {
+            let decoded = start(&self.0).filter(|message| {
+                let Err(Error::NetlinkProtoError(error @ NetlinkProtoError::MalformedMessage { .. })) = message else {
+                    return future::ready(true);
+                };
+                tracing::warn!(%error, "skipping a message of a netlink dump");
+                future::ready(false)
+            });
+            match decoded.try_collect().await {
+                Err(Error::IncompleteDump) => {}
+                // The rest of an interrupted dump has not been read yet.
+                Err(error) if errno(&error) == Some(Errno::EBUSY) => {}
+                result => return result,
+            }
+            tokio::time::sleep(BACKGROUND_INTERVAL).await;
+        }
+        Err(Error::IncompleteDump)
+    }
+
+    async fn dump_routes(&self, family: AddressFamily) -> Result<Vec<RouteMessage>, Error> {
+        self.dump(|handle| handle.route().dump().match_family(family).execute()).await
     }
 
     /// Every interface of the namespace.
     pub(super) async fn links(&self) -> Result<Vec<Link>, Error> {
-        let _turn = self.1.lock().await;
-        let request = self.0.link().get().set_filter_mask(AddressFamily::Unspec, vec![LinkExtentMask::SkipStats]);
-        request.execute().map_ok(Link::from).try_collect().await
+        let request =
+            |handle: &Handle| handle.link().dump().set_filter_mask(AddressFamily::Unspec, LinkExtMask::SkipStats);
+        self.dump(|handle| request(handle).execute().map_ok(Link::from)).await
     }
 
     pub(super) async fn add_bridge(&self, name: &str, address: Ipv4Addr) -> Result<(), Error> {
-        let bridge = LinkBridge::new(name).address(ifname::container_mac(address).to_vec()).build();
+        let bridge = LinkBridge::new(name).address(ifname::container_mac(address).to_vec()).up().build();
         present(self.0.link().add(bridge).execute().await)
     }
 
@@ -129,13 +156,13 @@ impl Netlink {
             .name(ifname::CONTAINER_INTERFACE)
             .address(ifname::container_mac(pair.address).to_vec())
             .mtu(pair.mtu)
-            .append_extra_attribute(LinkAttribute::NetNsFd(pair.netns.as_raw_fd()))
+            .append_attribute(LinkAttribute::NetNsFd(pair.netns.as_raw_fd()))
             .build();
         let host = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth)
             .name(pair.name)
             .address(ifname::host_mac(pair.address).to_vec())
             .mtu(pair.mtu)
-            .set_info_data(InfoData::Veth(InfoVeth::Peer(peer)))
+            .set_info_data(InfoData::Veth(vec![InfoVeth::Peer(peer)]))
             .up();
         let host = match pair.bridge {
             Some(bridge) => host.controller(bridge),
@@ -149,7 +176,7 @@ impl Netlink {
     pub(super) async fn set_port(&self, name: &str, alias: &str) -> Result<(), Error> {
         let port = LinkMessageBuilder::<LinkBridgePort>::default()
             .name(name)
-            .append_extra_attribute(LinkAttribute::IfAlias(alias.to_owned()))
+            .append_attribute(LinkAttribute::IfAlias(alias.to_owned()))
             .set_port_kind(InfoPortKind::Bridge)
             .hairpin(true);
         self.0.link().set_port(port.build()).execute().await
@@ -161,20 +188,20 @@ impl Netlink {
     }
 
     pub(super) async fn set_up(&self, index: u32) -> Result<(), Error> {
-        self.0.link().set(LinkUnspec::new_with_index(index).up().build()).execute().await
+        self.0.link().set(LinkUnspec::new_with_ifindex(index).up().build()).execute().await
     }
 
     /// Raises an interface's MTU, unless it is already as large or the interface is gone.
     pub(super) async fn raise_mtu(&self, name: &str, mtu: u32) -> Result<(), Error> {
         let Some(link) = self.link(name).await?.filter(|link| link.mtu < Some(mtu)) else { return Ok(()) };
-        self.0.link().set(LinkUnspec::new_with_index(link.index).mtu(mtu).build()).execute().await
+        self.0.link().set(LinkUnspec::new_with_ifindex(link.index).mtu(mtu).build()).execute().await
     }
 
     /// Waits until a veth whose peer was just set up can send. The kernel activates its queue in a background task, and
     /// drops its packets until then.
     pub(super) async fn await_carrier(&self, name: &str) -> Result<(), Error> {
         poll(|| async {
-            let link = self.0.link().get().match_name(name).execute().try_next().await?;
+            let link = self.0.link().dump().match_name(name).execute().try_next().await?;
             Ok(link.is_some_and(|link| link.attributes.contains(&LinkAttribute::OperState(State::Up))))
         })
         .await
@@ -185,7 +212,7 @@ impl Netlink {
     pub(super) async fn await_local_route(&self, address: Ipv6Addr) -> Result<(), Error> {
         poll(|| async {
             let query = RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(address, 128).build();
-            let route = self.0.route().get(query).execute().try_next().await?;
+            let route = self.0.route().lookup(query)?.execute().try_next().await?;
             Ok(route.is_some_and(|route| route.header.kind == RouteType::Local))
         })
         .await
@@ -197,7 +224,7 @@ impl Netlink {
 
     pub(super) async fn delete_link(&self, name: &str) -> Result<(), Error> {
         let link = LinkMessageBuilder::<LinkUnspec>::new().name(name).build();
-        absent_as_none(LinkDelRequest::new_with_message(self.0.clone(), link).execute().await).map(drop)
+        absent_as_none(self.0.link().del(link).execute().await).map(drop)
     }
 
     /// Marks an interface for [`delete_marked`](Self::delete_marked); one that is gone already needs no mark.
@@ -210,14 +237,14 @@ impl Netlink {
     /// time waiting for RCU grace periods.
     pub(super) async fn delete_marked(&self) -> Result<(), Error> {
         let group = LinkMessageBuilder::<LinkUnspec>::new().link_group(DELETION_GROUP).build();
-        absent_as_none(LinkDelRequest::new_with_message(self.0.clone(), group).execute().await).map(drop)
+        absent_as_none(self.0.link().del(group).execute().await).map(drop)
     }
 
     /// Returns false if the interface already had the address.
     pub(super) async fn add_address(&self, index: u32, address: impl Into<IpAddr>, prefix: u8) -> Result<bool, Error> {
-        let mut request = self.0.address().add(index, address.into(), prefix);
+        let mut request = self.0.address().add_ip(index, address.into(), prefix);
         // Skip duplicate address detection: the address is unique, so it can be used immediately.
-        request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
+        request.message_mut().header.flags |= AddressHeaderFlags::NoDad;
         match request.execute().await {
             Err(error) if errno(&error) == Some(Errno::EEXIST) => Ok(false),
             result => result.map(|()| true),
@@ -225,13 +252,13 @@ impl Netlink {
     }
 
     pub(super) async fn add_default_route(&self, gateway: Ipv4Addr) -> Result<(), Error> {
-        let route = RouteMessageBuilder::<Ipv4Addr>::new().gateway(gateway).build();
+        let route = RouteMessageBuilder::<Ipv4Addr>::new_static().gateway(gateway).build();
         present(self.0.route().add(route).execute().await)
     }
 
     /// Adds a route, replacing any existing route to the same destination.
     pub(super) async fn set_route<A>(&self, route: RouteMessageBuilder<A>) -> Result<(), Error> {
-        self.0.route().add(route.build()).replace().execute().await
+        self.0.route().replace(route.build()).execute().await
     }
 
     pub(super) async fn delete_route<A>(&self, route: RouteMessageBuilder<A>) -> Result<(), Error> {
@@ -249,16 +276,14 @@ impl Netlink {
         address: impl Into<IpAddr>,
         mac: [u8; 6],
     ) -> Result<(), Error> {
-        self.0.neighbours().add(interface, address.into()).link_layer_address(&mac).replace().execute().await
+        self.0.neighbour().replace(neighbour(interface, address.into(), mac).build()).execute().await
     }
 
     /// Deletes the permanent IPv4 and IPv6 neighbours of an interface.
     pub(super) async fn delete_permanent_neighbours(&self, interface: u32) -> Result<(), Error> {
-        let _turn = self.1.lock().await;
-        let all: Vec<_> = self.0.neighbours().get().execute().try_collect().await?;
-        for neighbour in all {
+        for neighbour in self.dump(|handle| handle.neighbour().dump().execute()).await? {
             if neighbour.header.ifindex == interface && neighbour.header.state == NeighbourState::Permanent {
-                self.0.neighbours().del(neighbour).execute().await?;
+                self.0.neighbour().del(neighbour).execute().await?;
             }
         }
         Ok(())
@@ -266,14 +291,15 @@ impl Netlink {
 
     /// Pins a MAC address to a bridge port, so that no other port can take it over (bridge(8), `static sticky`).
     pub(super) async fn pin(&self, port: u32, mac: [u8; 6]) -> Result<(), Error> {
-        let entry = self.0.neighbours().add_bridge(port, &mac).state(NeighbourState::Noarp);
-        entry.flags(NeighbourFlags::Controller | NeighbourFlags::Sticky).replace().execute().await
+        let entry = fdb_entry(port, mac)
+            .state(NeighbourState::NoArp)
+            .flags(NeighbourFlags::Controller | NeighbourFlags::Sticky);
+        self.0.neighbour().replace(entry.build()).execute().await
     }
 
     /// The IPv4 addresses of all interfaces.
     pub(super) async fn addresses(&self) -> Result<Vec<Claim>, Error> {
-        let _turn = self.1.lock().await;
-        let messages: Vec<_> = self.0.address().get().execute().try_collect().await?;
+        let messages = self.dump(|handle| handle.address().dump().execute()).await?;
         let claims =
             messages.into_iter().filter(|message| message.header.family == AddressFamily::Inet).filter_map(|message| {
                 let local = message.attributes.iter().find_map(|attribute| match attribute {
@@ -288,8 +314,7 @@ impl Netlink {
 
     /// The IPv4 and IPv6 addresses of all interfaces, without further details.
     pub(super) async fn local_addresses(&self) -> Result<Vec<IpAddr>, Error> {
-        let _turn = self.1.lock().await;
-        let messages: Vec<_> = self.0.address().get().execute().try_collect().await?;
+        let messages = self.dump(|handle| handle.address().dump().execute()).await?;
         let address = |attribute| match attribute {
             AddressAttribute::Local(address) | AddressAttribute::Address(address @ IpAddr::V6(_)) => Some(address),
             _ => None,
@@ -299,9 +324,7 @@ impl Netlink {
 
     /// The interface of the default route that the kernel prefers.
     pub(super) async fn uplink(&self) -> Result<Option<u32>, Error> {
-        let every = RouteMessageBuilder::<Ipv4Addr>::new().build();
-        let _turn = self.1.lock().await;
-        let messages: Vec<_> = self.0.route().get(every).execute().try_collect().await?;
+        let messages = self.dump_routes(AddressFamily::Inet).await?;
         let default = messages.into_iter().filter(|message| {
             let header = &message.header;
             (header.table, header.kind, header.destination_prefix_length)
@@ -323,9 +346,7 @@ impl Netlink {
 
     /// The IPv4 routes of the main table that have an output interface.
     pub(super) async fn routes(&self) -> Result<Vec<Claim>, Error> {
-        let every = RouteMessageBuilder::<Ipv4Addr>::new().build();
-        let _turn = self.1.lock().await;
-        let messages: Vec<_> = self.0.route().get(every).execute().try_collect().await?;
+        let messages = self.dump_routes(AddressFamily::Inet).await?;
         let claims = messages.into_iter().filter_map(|message| {
             let header = message.header;
             if header.table != RouteHeader::RT_TABLE_MAIN || header.kind != RouteType::Unicast {
@@ -344,6 +365,14 @@ impl Netlink {
         });
         Ok(claims.collect())
     }
+}
+
+fn neighbour(interface: u32, address: IpAddr, mac: [u8; 6]) -> NeighbourMessageBuilder {
+    NeighbourMessageBuilder::new().ifindex(interface).destination(address).link_layer_address(&mac)
+}
+
+fn fdb_entry(interface: u32, mac: [u8; 6]) -> NeighbourMessageBuilder {
+    NeighbourMessageBuilder::new().family(AddressFamily::Bridge).ifindex(interface).link_layer_address(&mac)
 }
 
 /// Repeats a query until it returns true.
@@ -402,7 +431,7 @@ fn tunnel_port(info: &LinkInfo) -> Option<u16> {
 
 pub(super) fn errno(error: &Error) -> Option<Errno> {
     match error {
-        Error::NetlinkError(message) => Some(Errno::from_raw(message.raw_code().abs())),
+        Error::NetlinkError(message) => Some(Errno::from_raw(message.code.abs())),
         _ => None,
     }
 }

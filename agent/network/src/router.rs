@@ -555,5 +555,5 @@ impl Routing {
 }
 
 fn host(address: Ipv4Addr) -> RouteMessageBuilder<Ipv4Addr> {
-    RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address, 32)
+    RouteMessageBuilder::<Ipv4Addr>::new_static().destination_prefix(address, 32)
 }

@@ -6,8 +6,8 @@ use std::{
     time::Duration,
 };
 
-use nix::libc::{AF_INET, IPPROTO_TCP};
-use rtnetlink::{packet_core::NLM_F_DUMP, sys::protocols::NETLINK_SOCK_DIAG};
+use nix::libc::{AF_INET, IPPROTO_TCP, NETLINK_SOCK_DIAG};
+use rtnetlink::packet_core::NLM_F_DUMP;
 
 use crate::{
     netfilter::attribute,

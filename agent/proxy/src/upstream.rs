@@ -141,7 +141,7 @@ impl Replica {
 
     pub(crate) fn record_success(&self) {
         // This fails if the count is zero already.
-        self.missing_successes.fetch_update(Relaxed, Relaxed, |count| count.checked_sub(1)).ok();
+        self.missing_successes.try_update(Relaxed, Relaxed, |count| count.checked_sub(1)).ok();
     }
 
     pub(crate) fn is_listed(&self) -> bool {

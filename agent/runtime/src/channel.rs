@@ -241,9 +241,7 @@ impl Listener {
     }
 
     pub(crate) fn accept(self) -> io::Result<Channel> {
-        let accepted = accept4(self.0.as_raw_fd(), SockFlag::SOCK_CLOEXEC)?;
-        // SAFETY: the descriptor is new and has no other owner.
-        Ok(Channel(unsafe { OwnedFd::from_raw_fd(accepted) }))
+        Ok(Channel(accept4(&self.0, SockFlag::SOCK_CLOEXEC)?))
     }
 }
 

@@ -243,7 +243,7 @@ fn exec(command: &Command<'_>, stdin: OwnedFd, output: OwnedFd) -> io::Result<In
         Ok(()) | Err(Errno::ENOENT) => {}
         Err(error) => return Err(error.into()),
     }
-    Ok(execve(&command.path, &command.args, &command.env)?)
+    execve(&command.path, &command.args, &command.env).map_err(io::Error::from)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@
 use std::{
     fs::File,
     io::{self, IoSlice},
-    os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd},
+    os::fd::{AsFd, AsRawFd, OwnedFd, RawFd},
     time::{Duration, Instant},
 };
 
@@ -100,10 +100,8 @@ impl Watchers {
     /// Accepts new clients, and sends pending packets to those that can receive again.
     pub(crate) fn serve(&mut self, streams: &Streams) -> io::Result<()> {
         loop {
-            match accept4(self.listener.as_raw_fd(), SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK) {
-                Ok(accepted) => {
-                    // SAFETY: the descriptor is new and has no other owner.
-                    let socket = unsafe { OwnedFd::from_raw_fd(accepted) };
+            match accept4(&self.listener, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK) {
+                Ok(socket) => {
                     // Drop a client that is already gone or exceeds the limit.
                     if self.all.len() < MAX_WATCHERS && send_input_fd(&socket, streams).is_ok() {
                         self.all.push(Watcher { socket, waiting: None, is_first: false });

@@ -6,7 +6,7 @@ use std::{
     sync::{LazyLock, OnceLock},
 };
 
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use regex::{Captures, Regex};
 use textwrap::{Options, WordSplitter};
 
@@ -52,15 +52,15 @@ pub fn wrapped(text: &str) -> String {
 
 /// On a terminal, shows Roster's timestamps in the local time zone. They may be part of a controller's message.
 pub fn local_times(text: &str) -> Cow<'_, str> {
-    if width().is_some() && text.contains('Z') { shorten_times(text, &Zoned::now()) } else { text.into() }
+    if width().is_some() && text.contains('Z') { shorten_times(text, &ZonedDateTime::now()) } else { text.into() }
 }
 
-fn shorten_times<'a>(text: &'a str, now: &Zoned) -> Cow<'a, str> {
+fn shorten_times<'a>(text: &'a str, now: &ZonedDateTime) -> Cow<'a, str> {
     static TIMESTAMP: LazyLock<Regex> =
         LazyLock::new(|| Regex::new(r"[0-9-]{10}T[0-9:]{8}\.[0-9]{6}Z").expect("the pattern is valid"));
     TIMESTAMP.replace_all(text, |found: &Captures<'_>| {
         let Ok(time) = found[0].parse::<jiff::Timestamp>() else { return found[0].to_owned() };
-        let time = time.to_zoned(now.time_zone().clone());
+        let time = time.to_zoned_datetime(now.time_zone().clone());
         let format = if time.date() == now.date() {
             "%T"
         } else if time.year() == now.year() {

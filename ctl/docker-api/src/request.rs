@@ -83,7 +83,7 @@ pub(crate) fn time(text: &str) -> Result<Timestamp> {
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
     let of_epoch =
         || seconds.parse::<u64>().ok()?.checked_mul(1_000_000)?.checked_add(format!("{fraction:0<6.6}").parse().ok()?);
-    let local = || text.parse::<jiff::civil::DateTime>().ok()?.to_zoned(jiff::tz::TimeZone::system()).ok();
+    let local = || text.parse::<jiff::civil::DateTime>().ok()?.to_zoned_datetime(jiff::tz::TimeZone::system()).ok();
     let of_date = || {
         let moment = text.parse::<jiff::Timestamp>().ok().or_else(|| Some(local()?.timestamp()))?;
         u64::try_from(moment.as_microsecond()).ok()

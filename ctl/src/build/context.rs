@@ -15,6 +15,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use digest_io::IoWrapper;
 use prost::Message;
 use roster_ctl_common::error::Error;
 use roster_dockerfile::Ignore;
@@ -194,9 +195,9 @@ fn whole(is_whole: bool) -> io::Result<()> {
 }
 
 fn digest(path: &Path) -> io::Result<(u64, Vec<u8>)> {
-    let mut hasher = Sha256::new();
+    let mut hasher = IoWrapper(Sha256::new());
     let size = io::copy(&mut File::open(path)?, &mut hasher)?;
-    Ok((size, hasher.finalize().to_vec()))
+    Ok((size, hasher.0.finalize().to_vec()))
 }
 
 fn entry(archive: &mut tar::Builder<impl Write>, path: &Path, file: &Path, metadata: &Metadata) -> io::Result<()> {

@@ -61,21 +61,21 @@ pub(super) fn moment(text: &str) -> Result<Moment, String> {
     }
     // A date without a time means midnight.
     if let Ok(local) = text.parse::<jiff::civil::DateTime>()
-        && let Ok(at) = local.to_zoned(jiff::tz::TimeZone::system())
+        && let Ok(at) = local.to_zoned_datetime(jiff::tz::TimeZone::system())
     {
         return Ok(Moment::At(at.timestamp()));
     }
     if let Ok(time) = text.parse::<jiff::civil::Time>()
         && text.contains(':')
     {
-        return last_occurrence(time, &jiff::Zoned::now()).map(Moment::At).map_err(|error| error.to_string());
+        return last_occurrence(time, &jiff::ZonedDateTime::now()).map(Moment::At).map_err(|error| error.to_string());
     }
     duration(text)
         .map(Moment::Ago)
         .map_err(|_| "write how long ago (10m, 2h) or a time (22:00, 2026-01-31T12:00:00Z, 2026-01-31)".to_owned())
 }
 
-fn last_occurrence(time: jiff::civil::Time, now: &jiff::Zoned) -> Result<jiff::Timestamp, jiff::Error> {
+fn last_occurrence(time: jiff::civil::Time, now: &jiff::ZonedDateTime) -> Result<jiff::Timestamp, jiff::Error> {
     let day = if time <= now.time() { now.clone() } else { now.yesterday()? };
     Ok(day.with().time(time).build()?.timestamp())
 }

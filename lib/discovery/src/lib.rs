@@ -130,7 +130,7 @@ impl<P: Participant> Discovery<'_, P> {
             Step::Wait => {}
             Step::Members => {
                 self.resolve(search.host_names);
-                self.send(&query, search.members.choose_multiple(&mut rand::rng(), MEMBERS_PER_ROUND).copied());
+                self.send(&query, search.members.sample(&mut rand::rng(), MEMBERS_PER_ROUND).copied());
             }
             Step::Broadcast => self.send(&query, search.broadcast),
         }

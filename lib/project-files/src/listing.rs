@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use digest_io::IoWrapper;
 use jiff::Timestamp;
 use roster_model::spec::sent_files::is_placeholder;
 use serde::{Deserialize, Serialize};
@@ -49,9 +50,9 @@ impl Entry {
     }
 
     pub fn file(mut content: impl Read, mode: u32) -> io::Result<Self> {
-        let mut hash = Sha256::new();
+        let mut hash = IoWrapper(Sha256::new());
         io::copy(&mut content, &mut hash)?;
-        Ok(Self { fingerprint: hex::encode(hash.finalize()), mode })
+        Ok(Self { fingerprint: hex::encode(hash.0.finalize()), mode })
     }
 
     pub(crate) fn symlink(target: &[u8]) -> Self {

@@ -126,7 +126,8 @@ macro_rules! name {
 
 name!(
     /// A host: stable over restarts of its agent, chosen by the agent (by default the host's name).
-    NodeId, "node name"
+    NodeId,
+    "node name"
 );
 impl NetworkName {
     /// The default name of the network `key` in a stack's Compose file.
@@ -154,29 +155,39 @@ impl NodeId {
 
 name!(
     /// A controller's name for users, by default the hostname. Its Raft ID is a [`PeerId`].
-    ControllerName, "controller name"
+    ControllerName,
+    "controller name"
 );
 name!(
     /// A Compose project.
-    StackName, "stack name"
+    StackName,
+    "stack name"
 );
 name!(
     /// A service within its stack.
-    ServiceName, "service name"
+    ServiceName,
+    "service name"
 );
 name!(
     /// One attempt to run a slot. Generated at random by the leader and never reused.
-    TaskId, "task id"
+    TaskId,
+    "task id"
 );
 
 name!(
     /// The cluster-wide name of a network: `shop_default`, or the `name` in the Compose file.
-    NetworkName, "network name", is_network, NETWORK_RULE
+    NetworkName,
+    "network name",
+    is_network,
+    NETWORK_RULE
 );
 
 name!(
     /// The cluster-wide name of a volume: `STACK_KEY`, unless the Compose file sets another name.
-    VolumeName, "volume name", is_volume, VOLUME_RULE
+    VolumeName,
+    "volume name",
+    is_volume,
+    VOLUME_RULE
 );
 impl VolumeName {
     /// The name of a replica's anonymous volume, which is the same for every task of the slot.
@@ -273,27 +284,40 @@ impl VolumeName {
 
 name!(
     /// The cluster-wide name of a secret or config: `STACK_KEY`, unless the Compose file sets another name.
-    FileName, "name", is_network, NETWORK_RULE
+    FileName,
+    "name",
+    is_network,
+    NETWORK_RULE
 );
 
 name!(
     /// An injected fault. The ID also appears in the names of the objects that implement the fault.
-    FaultId, "fault id"
+    FaultId,
+    "fault id"
 );
 
 name!(
     /// A cluster. The ID is generated at random when the cluster is created, and is in every member's certificate.
-    ClusterId, "cluster id", is_cluster, CLUSTER_RULE
+    ClusterId,
+    "cluster id",
+    is_cluster,
+    CLUSTER_RULE
 );
 
 name!(
     /// A plain container's name, which users choose and may change.
-    ContainerName, "container name", is_network, NETWORK_RULE
+    ContainerName,
+    "container name",
+    is_network,
+    NETWORK_RULE
 );
 
 name!(
     /// A plain container. Generated at random and never reused.
-    ContainerId, "container id", is_container, CONTAINER_RULE
+    ContainerId,
+    "container id",
+    is_container,
+    CONTAINER_RULE
 );
 
 impl ContainerId {

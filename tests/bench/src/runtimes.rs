@@ -291,7 +291,7 @@ impl Bundle {
             let work = |bundle: &PathBuf| {
                 let (left, bundle) = (&left, bundle.clone());
                 scope.spawn(move || {
-                    while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok() {
+                    while left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok() {
                         let id = format!("many-{}", self.next.fetch_add(1, Ordering::Relaxed));
                         ended(&mut self.command(program, &bundle, &id))?;
                     }

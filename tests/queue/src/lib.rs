@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 /// [`Model::capacity`] judges each rate by this many requests, and halves the range this often.
 const REFERENCE_REQUESTS: usize = 100_000;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use axum::http::{StatusCode, header};
-use rand::{RngCore, SeedableRng, rngs::StdRng};
+use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use super::{
     Fixture,

@@ -5,18 +5,17 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-use futures::TryStreamExt;
 use netlink_packet_route::{
     AddressFamily,
     neighbour::{NeighbourAddress, NeighbourAttribute},
     route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage},
     rule::RuleAttribute,
 };
-use rtnetlink::{Error, IpVersion, RouteMessageBuilder};
+use rtnetlink::Error;
 
 use super::{
     Netlink,
-    tunnel::{MARKED, UNMARKED, versions},
+    tunnel::{MARKED, UNMARKED, families},
 };
 use crate::{
     ifname,
@@ -35,7 +34,6 @@ pub(crate) struct TunnelEntries {
 
 impl Netlink {
     pub(crate) async fn behind(&self, tunnel: u32, has_ipv6: bool) -> Result<TunnelEntries, Error> {
-        let _turn = self.1.lock().await;
         let (ways, ways_back) = self.routes_by(tunnel).await?;
         let (neighbours, forwarded) = self.neighbours_on(tunnel).await?;
         let marks = self.marks().await?;
@@ -56,10 +54,8 @@ impl Netlink {
 
     /// The destinations of the IPv6 routes through a device, including the device's own addresses.
     pub(crate) async fn destinations_by(&self, device: u32) -> Result<BTreeSet<Ipv6Addr>, Error> {
-        let _turn = self.1.lock().await;
         let mut destinations = BTreeSet::new();
-        let mut routes = self.0.route().get(RouteMessageBuilder::<Ipv6Addr>::new().build()).execute();
-        while let Some(route) = routes.try_next().await? {
+        for route in self.dump_routes(AddressFamily::Inet6).await? {
             let own = route.attributes.iter().filter(|_| is_by(&route, device));
             destinations.extend(own.filter_map(|attribute| match attribute {
                 RouteAttribute::Destination(RouteAddress::Inet6(address)) => Some(*address),
@@ -77,9 +73,8 @@ impl Netlink {
             _ => None,
         };
         let (mut ways, mut ways_back) = (BTreeMap::new(), BTreeSet::new());
-        for every in [RouteMessageBuilder::<Ipv4Addr>::new().build(), RouteMessageBuilder::<Ipv6Addr>::new().build()] {
-            let mut routes = self.0.route().get(every).execute();
-            while let Some(route) = routes.try_next().await? {
+        for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+            for route in self.dump_routes(family).await? {
                 if !is_by(&route, tunnel) {
                     continue;
                 }
@@ -104,7 +99,7 @@ impl Netlink {
     async fn neighbours_on(&self, tunnel: u32) -> Result<(BTreeSet<IpAddr>, BTreeSet<Vec<u8>>), Error> {
         let (mut neighbours, mut forwarded) = (BTreeSet::new(), BTreeSet::new());
         for family in [AddressFamily::Unspec, AddressFamily::Bridge] {
-            let all: Vec<_> = self.0.neighbours().get().set_address_family(family).execute().try_collect().await?;
+            let all = self.dump(|handle| handle.neighbour().dump().match_family(family).execute()).await?;
             let own = all.into_iter().filter(|neighbour| neighbour.header.ifindex == tunnel);
             for attribute in own.flat_map(|neighbour| neighbour.attributes) {
                 match (family == AddressFamily::Bridge, attribute) {
@@ -126,11 +121,10 @@ impl Netlink {
     /// creates.
     async fn marks(&self) -> Result<Vec<BTreeSet<u32>>, Error> {
         let mut all = Vec::new();
-        for version in versions() {
+        for family in families() {
             let mut marks = BTreeSet::new();
-            let mut spares_encrypted = version == IpVersion::V4;
-            let mut rules = self.0.rule().get(version).execute();
-            while let Some(rule) = rules.try_next().await? {
+            let mut spares_encrypted = family == AddressFamily::Inet;
+            for rule in self.dump_rules(family).await? {
                 let is_at = |priority| rule.attributes.contains(&RuleAttribute::Priority(priority));
                 spares_encrypted |= is_at(UNMARKED) && rule.header.dst_len == INSIDE.prefix();
                 marks.extend(rule.attributes.iter().filter_map(|attribute| match attribute {

@@ -2,7 +2,7 @@
 
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-use futures::{StreamExt, TryStreamExt};
+use futures::StreamExt;
 use netlink_packet_route::{
     RouteNetlinkMessage,
     tc::{TcAttribute, TcBpfFlags, TcFilterBpfOption, TcHandle, TcHeader, TcMessage, TcOption},
@@ -45,11 +45,11 @@ impl Netlink {
 
     /// Deletes the filter of a shared block, if there is one.
     pub(crate) async fn delete_shared_filter(&self, direction: Direction) -> Result<(), Error> {
-        let mut message = TcMessage::with_index(TcHeader::TCM_IFINDEX_MAGIC_BLOCK.cast_signed());
+        let mut message = TcMessage::with_index(TcHeader::TCM_IFINDEX_MAGIC_BLOCK);
         message.header.parent = (direction as u32).into();
-        match self.send(RouteNetlinkMessage::DelTrafficFilter(message), 0).await {
+        match self.send(RouteNetlinkMessage::DelFilter(message), 0).await {
             // No interface uses the block.
-            Err(Error::NetlinkError(error)) if error.raw_code() == -EINVAL => Ok(()),
+            Err(Error::NetlinkError(error)) if error.code == -EINVAL => Ok(()),
             deleted => deleted,
         }
     }
@@ -57,13 +57,13 @@ impl Netlink {
     /// Replaces an interface's ingress filter. The filter persists as long as the interface.
     pub(crate) async fn set_ingress_filter(&self, interface: u32, program: BorrowedFd<'_>) -> Result<(), Error> {
         self.allow_filters(interface, &[]).await?;
-        self.set_filter(interface, TcHandle { minor: TcHandle::MIN_INGRESS, ..TcHandle::CLSACT }, program).await
+        self.set_filter(interface.cast_signed(), TcHandle::new(TcHandle::CLSACT.major, TcHandle::MIN_INGRESS), program)
+            .await
     }
 
     /// Whether the interface has a clsact or ingress qdisc, to which ingress filters attach.
     pub(crate) async fn allows_filters(&self, interface: u32) -> Result<bool, Error> {
-        let _turn = self.1.lock().await;
-        let queues: Vec<_> = self.0.qdisc().get().execute().try_collect().await?;
+        let queues = self.dump(|handle| handle.qdisc().dump().execute()).await?;
         let wanted = (interface.cast_signed(), TcHandle::CLSACT);
         Ok(queues.iter().any(|queue| (queue.header.index, queue.header.parent) == wanted))
     }
@@ -71,17 +71,17 @@ impl Netlink {
     async fn allow_filters(&self, interface: u32, blocks: &[TcAttribute]) -> Result<(), Error> {
         let mut message = TcMessage::with_index(interface.cast_signed());
         message.header.parent = TcHandle::CLSACT;
-        message.header.handle = TcHandle { minor: 0, ..TcHandle::CLSACT };
+        message.header.handle = TcHandle::new(TcHandle::CLSACT.major, 0);
         message.attributes = [&[TcAttribute::Kind("clsact".to_owned())], blocks].concat();
-        present(self.create(RouteNetlinkMessage::NewQueueDiscipline(message), NLM_F_EXCL).await)
+        present(self.create(RouteNetlinkMessage::NewQdisc(message), NLM_F_EXCL).await)
     }
 
-    async fn set_filter(&self, interface: u32, parent: TcHandle, program: BorrowedFd<'_>) -> Result<(), Error> {
-        let mut message = TcMessage::with_index(interface.cast_signed());
+    async fn set_filter(&self, interface: i32, parent: TcHandle, program: BorrowedFd<'_>) -> Result<(), Error> {
+        let mut message = TcMessage::with_index(interface);
         message.header.parent = parent;
         message.header.handle = 1.into();
         // The filter's priority and protocol.
-        message.header.info = TcHandle { major: 1, minor: (ETH_P_IP as u16).to_be() }.into();
+        message.header.info = TcHandle::new(1, (ETH_P_IP as u16).to_be()).into();
         let options = [
             TcFilterBpfOption::ProgFd(program.as_raw_fd().cast_unsigned()),
             TcFilterBpfOption::ProgName("roster".to_owned()),
@@ -89,7 +89,7 @@ impl Netlink {
         ];
         message.attributes =
             vec![TcAttribute::Kind("bpf".to_owned()), TcAttribute::Options(options.map(TcOption::Bpf).into())];
-        self.create(RouteNetlinkMessage::NewTrafficFilter(message), NLM_F_REPLACE).await
+        self.create(RouteNetlinkMessage::NewFilter(message), NLM_F_REPLACE).await
     }
 
     async fn create(&self, message: RouteNetlinkMessage, flags: u16) -> Result<(), Error> {
@@ -99,9 +99,11 @@ impl Netlink {
     async fn send(&self, message: RouteNetlinkMessage, flags: u16) -> Result<(), Error> {
         let mut request = NetlinkMessage::from(message);
         request.header.flags = NLM_F_REQUEST | NLM_F_ACK | flags;
-        let mut answers = self.0.clone().request(request)?;
+        let mut answers = self.0.request(request)?;
         while let Some(answer) = answers.next().await {
-            if let NetlinkPayload::Error(error) = answer.payload {
+            if let NetlinkPayload::Error(error) = answer?.payload
+                && !error.is_ack()
+            {
                 return Err(Error::NetlinkError(error));
             }
         }

@@ -3,10 +3,10 @@
 use std::io;
 
 use nix::libc::{
-    MSG_DONTWAIT, RTM_DELNEIGH, RTM_DELROUTE, RTM_DELRULE, RTNLGRP_IPV4_ROUTE, RTNLGRP_IPV4_RULE, RTNLGRP_IPV6_ROUTE,
-    RTNLGRP_IPV6_RULE, RTNLGRP_NEIGH,
+    MSG_DONTWAIT, NETLINK_ROUTE, RTM_DELNEIGH, RTM_DELROUTE, RTM_DELRULE, RTNLGRP_IPV4_ROUTE, RTNLGRP_IPV4_RULE,
+    RTNLGRP_IPV6_ROUTE, RTNLGRP_IPV6_RULE, RTNLGRP_NEIGH,
 };
-use rtnetlink::sys::{Socket, protocols::NETLINK_ROUTE};
+use rtnetlink::sys::Socket;
 
 use super::Netlink;
 
@@ -20,7 +20,7 @@ pub(crate) struct Removals {
 impl Netlink {
     /// Starts watching for deletions. Must be called in this socket's namespace.
     pub(crate) fn removals(&self) -> io::Result<Removals> {
-        let mut socket = Socket::new(NETLINK_ROUTE)?;
+        let socket = Socket::new(NETLINK_ROUTE)?;
         socket.bind_auto()?;
         for group in [RTNLGRP_IPV4_ROUTE, RTNLGRP_IPV6_ROUTE, RTNLGRP_IPV4_RULE, RTNLGRP_IPV6_RULE, RTNLGRP_NEIGH] {
             socket.add_membership(group)?;
@@ -36,7 +36,7 @@ impl Removals {
         loop {
             // Read only struct nlmsghdr; the rest is truncated.
             let mut header = [0; 16];
-            match self.socket.recv(&mut &mut header[..], MSG_DONTWAIT) {
+            match self.socket.recv(&mut header, MSG_DONTWAIT) {
                 Ok(_) => {
                     let [_, _, _, _, kind0, kind1, _, _, _, _, _, _, sender @ ..] = header;
                     happened |= matches!(u16::from_ne_bytes([kind0, kind1]), RTM_DELROUTE | RTM_DELRULE | RTM_DELNEIGH)

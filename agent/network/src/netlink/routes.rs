@@ -6,7 +6,10 @@ use std::{
 };
 
 use futures::TryStreamExt;
-use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage};
+use netlink_packet_route::{
+    AddressFamily,
+    route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage},
+};
 use nix::errno::Errno;
 use rtnetlink::{Error, RouteMessageBuilder};
 
@@ -24,15 +27,9 @@ pub(crate) struct Route {
 impl Netlink {
     /// The addresses and prefix lengths that the main table routes to an interface.
     pub(crate) async fn destinations(&self, interface: u32) -> Result<BTreeSet<(IpAddr, u8)>, Error> {
-        let every = RouteMessageBuilder::<IpAddr>::new().build();
-        let _turn = self.1.lock().await;
-        let (mut routes, mut found) = (self.0.route().get(every).execute(), BTreeSet::new());
-        while let Some(route) = routes.try_next().await?.map(Route::from) {
-            if (route.table, route.interface) == (MAIN_TABLE, interface) {
-                found.extend(route.destination);
-            }
-        }
-        Ok(found)
+        let routes = self.dump_routes(AddressFamily::Unspec).await?.into_iter().map(Route::from);
+        let own = routes.filter(|route| (route.table, route.interface) == (MAIN_TABLE, interface));
+        Ok(own.filter_map(|route| route.destination).collect())
     }
 
     /// The route that the kernel selects, as in `ip route get`. `None` if it rejects packets for the address.
@@ -48,7 +45,7 @@ impl Netlink {
         };
         // The errors of the types unreachable, prohibit and blackhole in ip-route(8) and ip-rule(8).
         let rejections = [Errno::ENETUNREACH, Errno::EHOSTUNREACH, Errno::EACCES, Errno::EINVAL];
-        match self.0.route().get(query).execute().try_next().await {
+        match self.0.route().lookup(query)?.execute().try_next().await {
             Err(error) if errno(&error).is_some_and(|errno| rejections.contains(&errno)) => Ok(None),
             result => Ok(result?.map(Route::from)),
         }

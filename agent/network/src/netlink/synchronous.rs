@@ -5,11 +5,11 @@
 use std::io;
 
 use nix::{
-    libc::MSG_DONTWAIT,
+    libc::{MSG_DONTWAIT, NLMSG_DONE, NLMSG_ERROR},
     sys::socket::{setsockopt, sockopt::SndBufForce},
 };
 use rtnetlink::{
-    packet_core::{NLM_F_DUMP_INTR, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR},
+    packet_core::{NLM_F_DUMP_INTR, NLM_F_REQUEST},
     sys::{self, SocketAddr},
 };
 
@@ -25,7 +25,7 @@ const SMALL_REQUEST: usize = 64 * 1024;
 pub(crate) struct Socket(sys::Socket);
 
 impl Socket {
-    pub(crate) fn open(protocol: isize) -> io::Result<Self> {
+    pub(crate) fn open(protocol: i32) -> io::Result<Self> {
         sys::Socket::new(protocol).map(Self)
     }
 
@@ -42,7 +42,7 @@ impl Socket {
     pub(crate) fn receive(&self, is_dump: bool, each: impl FnMut(&[u8])) -> io::Result<()> {
         let received = self.receive_messages(is_dump, each);
         // Further errors of a batch, or the rest of a dump, must not be taken for the next response.
-        while received.is_err() && self.0.recv(&mut Vec::with_capacity(DISCARD_SIZE), MSG_DONTWAIT).is_ok() {}
+        while received.is_err() && self.0.recv(&mut [0; DISCARD_SIZE], MSG_DONTWAIT).is_ok() {}
         received
     }
 
@@ -56,7 +56,7 @@ impl Socket {
                 if message.flags & NLM_F_DUMP_INTR != 0 {
                     return Err(io::ErrorKind::Interrupted.into());
                 }
-                match message.kind {
+                match i32::from(message.kind) {
                     // Both start with an errno, which is zero on success.
                     NLMSG_DONE | NLMSG_ERROR => return message.outcome(),
                     _ => each(message.payload),

@@ -6,16 +6,16 @@ use std::{
     os::fd::{AsRawFd, BorrowedFd},
 };
 
-use futures::TryStreamExt;
 use netlink_packet_route::{
+    AddressFamily,
     link::{LinkAttribute, VxlanDf},
     neighbour::NeighbourFlags,
     rule::{RuleAction, RuleAttribute, RuleMessage},
 };
 use nix::errno::Errno;
-use rtnetlink::{Error, IpVersion, LinkVxlan, LinkWireguard, RouteMessageBuilder};
+use rtnetlink::{Error, LinkVxlan, LinkWireguard, RouteMessageBuilder, RuleMessageBuilder};
 
-use super::{Netlink, errno, present};
+use super::{Netlink, errno, fdb_entry, neighbour, present};
 use crate::{
     ifname,
     ipv6_addresses::{self, INSIDE},
@@ -35,7 +35,7 @@ impl Netlink {
     /// Creates a WireGuard device in another namespace. Its encrypted packets travel through this namespace.
     pub(crate) async fn add_wireguard(&self, name: &str, mtu: u32, netns: BorrowedFd<'_>) -> Result<(), Error> {
         let device = LinkWireguard::new(name).mtu(mtu);
-        let device = device.append_extra_attribute(LinkAttribute::NetNsFd(netns.as_raw_fd()));
+        let device = device.append_attribute(LinkAttribute::NetNsFd(netns.as_raw_fd()));
         self.0.link().add(device.build()).execute().await
     }
 
@@ -57,7 +57,7 @@ impl Netlink {
             IpAddr::V6(end) => device.local6(end),
         };
         let device = device.address(ifname::tunnel_mac(own).to_vec()).mtu(mtu);
-        let device = device.append_extra_attribute(LinkAttribute::NetNsFd(netns.as_raw_fd()));
+        let device = device.append_attribute(LinkAttribute::NetNsFd(netns.as_raw_fd()));
         self.0.link().add(device.build()).execute().await
     }
 
@@ -65,29 +65,32 @@ impl Netlink {
     /// packets to be encrypted, which inherit the mark of the inner packet.
     pub(crate) async fn spare_unmarked(&self) -> Result<(), Error> {
         if ipv6_addresses::has_ipv6() {
-            let rule = self.0.rule().add().priority(UNMARKED).action(RuleAction::ToTable).table_id(MAIN_TABLE).v6();
-            present(rule.destination_prefix(INSIDE.network(), INSIDE.prefix()).execute().await)?;
+            let rule = RuleMessageBuilder::<Ipv6Addr>::new().destination_prefix(INSIDE.network(), INSIDE.prefix());
+            let rule = rule.priority(UNMARKED).action(RuleAction::ToTable).table_id(MAIN_TABLE);
+            present(self.0.rule().add(rule.build()).execute().await)?;
         }
-        for version in versions() {
+        for family in families() {
             let everything = [RuleAttribute::FwMark(0), RuleAttribute::FwMask(u32::MAX), RuleAttribute::Goto(MAIN)];
-            present(self.add_rule(&version, UNMARKED, RuleAction::Goto, everything).await)?;
+            present(self.add_rule(family, UNMARKED, RuleAction::Goto, everything).await)?;
         }
         Ok(())
     }
 
     async fn add_rule(
         &self,
-        version: &IpVersion,
+        family: AddressFamily,
         priority: u32,
         action: RuleAction,
         attributes: impl IntoIterator<Item = RuleAttribute>,
     ) -> Result<(), Error> {
-        let mut rule = self.0.rule().add().priority(priority).action(action);
-        rule.message_mut().attributes.extend(attributes);
-        match version {
-            IpVersion::V4 => rule.v4().execute().await,
-            IpVersion::V6 => rule.v6().execute().await,
-        }
+        let mut rule = RuleMessageBuilder::<IpAddr>::new().priority(priority).action(action).build();
+        rule.header.family = family;
+        rule.attributes.extend(attributes);
+        self.0.rule().add(rule).execute().await
+    }
+
+    pub(super) async fn dump_rules(&self, family: AddressFamily) -> Result<Vec<RuleMessage>, Error> {
+        self.dump(|handle| handle.rule().dump().match_family(family).execute()).await
     }
 
     /// Deletes the routing rules of one host or, with `None`, those of all hosts behind a deleted device.
@@ -97,10 +100,8 @@ impl Netlink {
             rule.attributes.contains(&RuleAttribute::Priority(MARKED))
                 && mark.is_none_or(|mark| rule.attributes.contains(&mark))
         };
-        let _turn = self.1.lock().await;
-        for version in versions() {
-            let rules: Vec<_> = self.0.rule().get(version).execute().try_collect().await?;
-            for rule in rules.into_iter().filter(is_of) {
+        for family in families() {
+            for rule in self.dump_rules(family).await?.into_iter().filter(is_of) {
                 absent(self.0.rule().del(rule).execute().await)?;
             }
         }
@@ -110,18 +111,18 @@ impl Netlink {
     /// Adds a host behind the device, and routes packets with its mark to it. `end` is the host's tunnel endpoint.
     pub(crate) async fn add_host(&self, tunnel: u32, host: Ipv4Addr, end: IpAddr, has_ipv6: bool) -> Result<(), Error> {
         let (mac, mark) = (ifname::tunnel_mac(host), ifname::mark(host));
-        let forward = self.0.neighbours().add_bridge(tunnel, &mac).destination(end);
-        forward.flags(NeighbourFlags::Own).replace().execute().await?;
-        let v4 = RouteMessageBuilder::<Ipv4Addr>::new().gateway(host);
+        let forward = fdb_entry(tunnel, mac).destination(end).flags(NeighbourFlags::Own);
+        self.0.neighbour().replace(forward.build()).execute().await?;
+        let v4 = RouteMessageBuilder::<Ipv4Addr>::new_static().gateway(host);
         self.set_route(v4.output_interface(tunnel).onlink().table_id(mark)).await?;
         if has_ipv6 {
             self.add_neighbour(tunnel, ipv6_addresses::next_hop(host), mac).await?;
-            let v6 = RouteMessageBuilder::<Ipv6Addr>::new().gateway(ipv6_addresses::next_hop(host));
+            let v6 = RouteMessageBuilder::<Ipv6Addr>::new_static().gateway(ipv6_addresses::next_hop(host));
             self.set_route(v6.output_interface(tunnel).table_id(mark)).await?;
         }
-        for version in versions() {
+        for family in families() {
             let leads = [RuleAttribute::FwMark(mark), RuleAttribute::Table(mark)];
-            present(self.add_rule(&version, MARKED, RuleAction::ToTable, leads).await)?;
+            present(self.add_rule(family, MARKED, RuleAction::ToTable, leads).await)?;
         }
         self.add_neighbour(tunnel, host, mac).await
     }
@@ -129,24 +130,22 @@ impl Netlink {
     pub(crate) async fn remove_host(&self, tunnel: u32, host: Ipv4Addr, end: IpAddr) -> Result<(), Error> {
         let (mac, mark) = (ifname::tunnel_mac(host), ifname::mark(host));
         for address in [IpAddr::from(host), ipv6_addresses::next_hop(host).into()] {
-            let mut neighbour = self.0.neighbours().add(tunnel, address).link_layer_address(&mac);
-            absent(self.0.neighbours().del(std::mem::take(neighbour.message_mut())).execute().await)?;
+            absent(self.0.neighbour().del(neighbour(tunnel, address, mac).build()).execute().await)?;
         }
         self.forget_marks(Some(host)).await?;
-        let v4 = RouteMessageBuilder::<Ipv4Addr>::new().gateway(host).output_interface(tunnel).table_id(mark);
+        let v4 = RouteMessageBuilder::<Ipv4Addr>::new_static().gateway(host).output_interface(tunnel).table_id(mark);
         self.delete_route(v4).await?;
         if ipv6_addresses::has_ipv6() {
-            let v6 = RouteMessageBuilder::<Ipv6Addr>::new().gateway(ipv6_addresses::next_hop(host));
+            let v6 = RouteMessageBuilder::<Ipv6Addr>::new_static().gateway(ipv6_addresses::next_hop(host));
             self.delete_route(v6.output_interface(tunnel).table_id(mark)).await?;
         }
-        let forward = self.0.neighbours().add_bridge(tunnel, &mac).destination(end);
-        let mut forward = forward.flags(NeighbourFlags::Own);
-        absent(self.0.neighbours().del(std::mem::take(forward.message_mut())).execute().await)
+        let forward = fdb_entry(tunnel, mac).destination(end).flags(NeighbourFlags::Own);
+        absent(self.0.neighbour().del(forward.build()).execute().await)
     }
 }
 
-pub(super) fn versions() -> Vec<IpVersion> {
-    if ipv6_addresses::has_ipv6() { vec![IpVersion::V4, IpVersion::V6] } else { vec![IpVersion::V4] }
+pub(super) fn families() -> Vec<AddressFamily> {
+    if ipv6_addresses::has_ipv6() { vec![AddressFamily::Inet, AddressFamily::Inet6] } else { vec![AddressFamily::Inet] }
 }
 
 fn absent(result: Result<(), Error>) -> Result<(), Error> {

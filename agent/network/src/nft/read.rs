@@ -6,12 +6,12 @@ use std::{
     io,
 };
 
-use rtnetlink::packet_core::{DefaultNla, NlasIterator};
+use rtnetlink::packet_core::DefaultNla;
 
 use super::{
     NFT_MSG_GETCHAIN, NFT_MSG_GETTABLE, NFTA_CHAIN_NAME, NFTA_CHAIN_TABLE, NFTA_TABLE_NAME, batch::text, kind,
 };
-use crate::netfilter::{Netfilter, attribute, nested};
+use crate::netfilter::{Netfilter, attribute, nested, parse_attributes};
 
 /// Maximum attempts when the ruleset keeps changing while it is being read.
 const ATTEMPTS: u32 = 10;
@@ -69,7 +69,7 @@ impl Reader<'_> {
     pub(crate) fn verdicts(self, map: &str) -> io::Result<BTreeMap<Vec<u8>, String>> {
         let add = |verdicts: &mut BTreeMap<_, _>, message: &[u8]| {
             let elements = attribute(message, NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
-            for element in NlasIterator::new(elements).map_while(Result::ok) {
+            for element in parse_attributes(elements) {
                 let key = nested(element.value(), &ELEMENT_KEY);
                 verdicts.extend(key.map(|key| (key.to_vec(), name(element.value(), &ELEMENT_CHAIN))));
             }

@@ -7,13 +7,13 @@
 
 use std::{collections::BTreeSet, fmt::Display, io, net::Ipv4Addr};
 
-use rtnetlink::packet_core::{DefaultNla, NlasIterator};
+use rtnetlink::packet_core::DefaultNla;
 
 use super::tunnel::DEVICE as TUNNEL;
 use crate::{
     ifname::CONTAINER_INTERFACE as UPLINK,
     ipv6,
-    netfilter::{IPV4, IPV6, Netfilter, attribute, nested},
+    netfilter::{IPV4, IPV6, Netfilter, attribute, nested, parse_attributes},
     nft,
     subnet::Subnet,
 };
@@ -76,7 +76,7 @@ pub(super) fn contacted_hosts(netfilter: &Netfilter, has_ipv6: bool) -> io::Resu
     for family in [IPV4].into_iter().chain(has_ipv6.then_some(IPV6)) {
         let dumped = netfilter.dump(nft::kind(NFT_MSG_GETSETELEM), family, &names, |message| {
             let elements = attribute(message, NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
-            for element in NlasIterator::new(elements).map_while(Result::ok) {
+            for element in parse_attributes(elements) {
                 // An IPv6 next hop ends in the host's IPv4 address.
                 let next_hop = nested(element.value(), &[NFTA_SET_ELEM_KEY, NFTA_DATA_VALUE]);
                 hosts.extend(next_hop.and_then(<[u8]>::last_chunk::<4>).copied().map(Ipv4Addr::from));

@@ -223,7 +223,7 @@ async fn connect_ipv6(
         container.await_local_route(address).await?;
     }
     let Some((_, address)) = twins.last() else { return Ok(()) };
-    container.set_route(by_router(RouteMessageBuilder::<Ipv6Addr>::new(), *address)).await
+    container.set_route(by_router(RouteMessageBuilder::<Ipv6Addr>::new_static(), *address)).await
 }
 
 async fn connect<'a>(
@@ -274,7 +274,7 @@ async fn configure(netlink: &Netlink, endpoints: &[NetworkEndpoint], router: [u8
         }
     }
     let Some(first) = endpoints.first() else { return Ok(()) };
-    netlink.set_route(by_router(RouteMessageBuilder::<Ipv4Addr>::new(), first.address)).await?;
+    netlink.set_route(by_router(RouteMessageBuilder::<Ipv4Addr>::new_static(), first.address)).await?;
     // In the local table, so that it overrides the container's own route for 127.0.0.0/8.
     let names = by_router(host(dns::ADDRESS).output_interface(interface), first.address);
     netlink.set_route(names.table_id(LOCAL_TABLE)).await

@@ -158,5 +158,5 @@ impl Router {
 }
 
 pub(super) fn destination(subnet: Subnet) -> RouteMessageBuilder<Ipv4Addr> {
-    RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(subnet.network(), subnet.prefix())
+    RouteMessageBuilder::<Ipv4Addr>::new_static().destination_prefix(subnet.network(), subnet.prefix())
 }

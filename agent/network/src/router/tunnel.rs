@@ -331,7 +331,7 @@ impl Tunnel {
         }
         for (container, next) in ways.iter().filter(|(container, _)| self.v6 || container.is_ipv4()) {
             if self.ways.get(container) != Some(next) {
-                inside.set_route(self.way(*container)?.gateway(*next).map_err(unfit)?.onlink()).await?;
+                inside.set_route(self.way(*container).gateway(*next).onlink()).await?;
                 self.ways.insert(*container, *next);
             }
         }
@@ -347,7 +347,7 @@ impl Tunnel {
     ) -> Result<(), rtnetlink::Error> {
         for container in self.ways.keys().copied().collect::<Vec<_>>() {
             if !ways.contains_key(&container) {
-                inside.delete_route(self.way(container)?).await?;
+                inside.delete_route(self.way(container)).await?;
                 self.ways.remove(&container);
             }
         }
@@ -360,17 +360,11 @@ impl Tunnel {
         Ok(())
     }
 
-    fn way(&self, container: IpAddr) -> Result<RouteMessageBuilder<IpAddr>, rtnetlink::Error> {
+    fn way(&self, container: IpAddr) -> RouteMessageBuilder<IpAddr> {
         let whole = if container.is_ipv4() { 32 } else { 128 };
-        let way = RouteMessageBuilder::<IpAddr>::new().destination_prefix(container, whole).map_err(unfit)?;
-        Ok(way.output_interface(self.index))
+        let way = RouteMessageBuilder::<IpAddr>::new_static().destination_prefix(container, whole);
+        way.output_interface(self.index)
     }
-}
-
-/// Maps an address family mismatch, which should not occur: a route's destination and next hop have the same IP
-/// version.
-fn unfit<E>(_: E) -> rtnetlink::Error {
-    rtnetlink::Error::RequestFailed
 }
 
 /// The next hop of each remote container. Containers on networks with IPv6 get one for each IP version.

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use roster_model::machine::Machine;
 use tempfile::TempDir;
 use tokio::sync::oneshot;
@@ -324,7 +324,7 @@ struct Cuts {
     reported: u32,
 }
 
-fn tear(before: &Image, after: &Image, rng: &mut impl Rng) -> Image {
+fn tear(before: &Image, after: &Image, rng: &mut impl RngExt) -> Image {
     let mut torn = Image::new();
     // sled flushes its snapshots before renaming them, so they appear and disappear in order.
     let is_snapshot = |path: &Path| path.to_string_lossy().contains("snap.");

@@ -1,6 +1,6 @@
 //! Bad input on the TCP port: noise, truncated, oversized or slow. Other clients are still served.
 
-use rand::RngCore;
+use rand::Rng;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,

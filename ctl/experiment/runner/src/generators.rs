@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use futures::future::try_join_all;
 use jiff::Timestamp;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use roster_client::{Client, ConnectOptions, Transport, all, lookup};
 use roster_ctl_common::{error::Error, program_output};
 use roster_experiment::{

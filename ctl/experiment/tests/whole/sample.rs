@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use hdrhistogram::Histogram;
 use jiff::{SignedDuration, Timestamp};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use roster_experiment::{
     Best, Bound, Event, Experiment, Incident, InjectedFault, Kind, Latency, Limit, Metric, NodeUsage, Output,
     ReplicaUsage, Run, SECONDS, Scaling, Second, Stage, Step, Usage, Varied,

@@ -14,7 +14,7 @@ use croner::{
 use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize};
 
-use self::zoned::Zoned;
+use self::zoned::ZonedDateTime;
 use super::{is_default, rules::RuleError};
 use crate::time::Timestamp;
 
@@ -76,13 +76,13 @@ impl Schedule {
 impl Times {
     /// The first run time after `after`, if there is one.
     pub fn next(&self, after: Timestamp) -> Option<Timestamp> {
-        let next = self.cron.find_next_occurrence(&Zoned::at(after, &self.zone)?, false).ok()?;
+        let next = self.cron.find_next_occurrence(&ZonedDateTime::at(after, &self.zone)?, false).ok()?;
         next.moment()
     }
 
     /// The last run time at or before `until`.
     pub fn last(&self, until: Timestamp) -> Option<Timestamp> {
-        let last = self.cron.find_previous_occurrence(&Zoned::at(until, &self.zone)?, true).ok()?;
+        let last = self.cron.find_previous_occurrence(&ZonedDateTime::at(until, &self.zone)?, true).ok()?;
         last.moment()
     }
 }
@@ -131,7 +131,7 @@ pub fn cron(text: &str) -> Result<Cron, RuleError> {
         return Err(RuleError::new(format!("{} is not a cron expression", quoted()), ORDER));
     };
     // Any start time will do: a date that does not occur in the years that croner searches never occurs.
-    let start = Zoned::at(Timestamp(0), &TimeZone::UTC);
+    let start = ZonedDateTime::at(Timestamp(0), &TimeZone::UTC);
     if start.is_some_and(|start| cron.find_next_occurrence(&start, false).is_err()) {
         return Err(RuleError::new(format!("{} matches no date", quoted()), "choose a day that exists in that month"));
     }

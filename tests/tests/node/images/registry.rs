@@ -160,7 +160,7 @@ fn retries_of_a_failing_registry_are_reported() {
     let failures = Arc::new(AtomicUsize::new(0));
     let left = failures.clone();
     gateway(&cluster, move |_| {
-        let fails = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok();
+        let fails = left.try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok();
         fails.then_some(("502 Bad Gateway", ""))
     });
     cluster.ok(&["image", "tag", "roster-hello", NAME]);

@@ -2,6 +2,8 @@
 
 use nix::sys::socket::{setsockopt, sockopt};
 
+use rustls::crypto::aws_lc_rs;
+
 use super::*;
 
 /// Probes a server that has responded and closed the connection before the request is written.
@@ -73,8 +75,11 @@ async fn a_reset_after_an_early_response_does_not_matter() {
 async fn the_tls_server_name_is_taken_from_the_host_header() {
     let certified = rcgen::generate_simple_self_signed(["shop.example".to_owned()]).unwrap();
     let key = certified.signing_key.serialize_der().try_into().unwrap();
-    let config =
-        ServerConfig::builder().with_no_client_auth().with_single_cert(vec![certified.cert.der().clone()], key);
+    let config = ServerConfig::builder_with_provider(aws_lc_rs::default_provider().into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![certified.cert.der().clone()], key);
     let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
     let (listener, address) = listen().await;
     for (name, value, expected) in [

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use ::raft::eraftpb::ConfState;
-use rand::{Rng, seq::IndexedRandom};
+use rand::{RngExt, seq::IndexedRandom};
 use roster_model::{
     id::{PeerId, Version},
     machine::Machine,

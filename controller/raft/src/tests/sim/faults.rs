@@ -1,6 +1,6 @@
 //! Injects faults, and clears them.
 
-use rand::{Rng, seq::IndexedRandom};
+use rand::{RngExt, seq::IndexedRandom};
 
 use super::{network::NetworkConditions, peer::Peer, plan::Fault, world::World};
 

@@ -1,7 +1,7 @@
 //! The parameters of a run, chosen from the seed. A run with every kind of fault at once rarely makes progress, so each
 //! kind is left out of about half of the runs.
 
-use rand::{Rng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
 
 use super::network::NetworkConditions;
 use crate::driver::SnapshotPolicy;

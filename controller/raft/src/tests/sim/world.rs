@@ -8,7 +8,7 @@ use std::{
 };
 
 use ::raft::{StateRole, eraftpb::ConfState};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use roster_model::machine::Machine;
 
 use super::{

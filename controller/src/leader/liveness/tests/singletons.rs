@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use roster_controller_core::state::command::Command;
 use roster_controller_planner::world::{World, node_id};
 use roster_model::{

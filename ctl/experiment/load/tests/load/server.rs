@@ -11,7 +11,7 @@ use std::{
     time::Instant,
 };
 
-use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use rustls::{ServerConfig, ServerConnection, StreamOwned, crypto::aws_lc_rs};
 
 pub(crate) const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 
@@ -33,7 +33,11 @@ impl Server {
     pub(crate) fn secure(answer: impl Fn(u64) -> (&'static str, bool) + Send + Sync + 'static) -> Self {
         let certified = rcgen::generate_simple_self_signed(["shop.example".to_owned()]).unwrap();
         let key = certified.signing_key.serialize_der().try_into().unwrap();
-        let config = ServerConfig::builder().with_no_client_auth().with_single_cert(vec![certified.cert.into()], key);
+        let config = ServerConfig::builder_with_provider(aws_lc_rs::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![certified.cert.into()], key);
         Self::start_with(Some(Arc::new(config.unwrap())), answer)
     }
 

@@ -15,13 +15,13 @@ use jiff::{
 use crate::time::Timestamp;
 
 #[derive(Clone, Debug)]
-pub(super) struct Zoned(jiff::Zoned);
+pub(super) struct ZonedDateTime(jiff::ZonedDateTime);
 
-impl Zoned {
+impl ZonedDateTime {
     /// `None`: outside jiff's range of years.
     pub(super) fn at(moment: Timestamp, zone: &TimeZone) -> Option<Self> {
         let micros = i64::try_from(moment.0).ok()?;
-        Some(Self(jiff::Timestamp::from_microsecond(micros).ok()?.to_zoned(zone.clone())))
+        Some(Self(jiff::Timestamp::from_microsecond(micros).ok()?.to_zoned_datetime(zone.clone())))
     }
 
     /// `None`: before 1970.
@@ -34,7 +34,7 @@ fn small<T, U: TryFrom<T>>(number: T) -> Result<U, CronError> {
     U::try_from(number).map_err(|_| CronError::InvalidDate)
 }
 
-impl CronDateTime for Zoned {
+impl CronDateTime for ZonedDateTime {
     fn to_civil(&self) -> CivilDateTime {
         let at = self.0.datetime();
         let part = |number: i8| u32::try_from(number).unwrap_or_default();
@@ -64,8 +64,9 @@ impl CronDateTime for Zoned {
             0,
         );
         let date_time = date_time.map_err(|_| CronError::InvalidDate)?;
-        let ambiguous = self.0.time_zone().to_ambiguous_zoned(date_time);
-        let some = |found: Result<jiff::Zoned, jiff::Error>| found.map(Self).map_err(|_| CronError::InvalidTime);
+        let ambiguous = self.0.time_zone().to_ambiguous_zoned_datetime(date_time);
+        let some =
+            |found: Result<jiff::ZonedDateTime, jiff::Error>| found.map(Self).map_err(|_| CronError::InvalidTime);
         Ok(match ambiguous.offset() {
             AmbiguousOffset::Unambiguous { .. } => Resolution::Single(some(ambiguous.unambiguous())?),
             AmbiguousOffset::Fold { .. } => {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use roster_controller_core::state::command::Command;
 use roster_controller_planner::world::node_id;
 use roster_model::{node::Availability, task::TaskState};
