@@ -16,10 +16,10 @@ jobs:
   build:
     runs-on: ubuntu-latest
     # deploy/release needs its glibc.
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     timeout-minutes: 240
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - name: Check that the tag is the version
         if: github.ref_type == 'tag'
         shell: bash
@@ -33,7 +33,7 @@ jobs:
         run: |
           git config --global --add safe.directory "$PWD"
           deploy/release
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: release
           path: target/dist
@@ -54,8 +54,8 @@ jobs:
     env:
       RCTL: dist/rctl-linux-${{ matrix.architecture }}
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v6
+      - uses: actions/download-artifact@v8
         with:
           name: release
           path: dist
@@ -83,8 +83,8 @@ jobs:
     env:
       RCTL: dist/rctl-macos-${{ matrix.architecture }}
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v6
+      - uses: actions/download-artifact@v8
         with:
           name: release
           path: dist
@@ -98,7 +98,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: release
       - name: Publish
