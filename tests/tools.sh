@@ -65,6 +65,7 @@ install_debian_tools() {
     need mkfs.xfs xfsprogs
     need ssh-add openssh-client
     need readelf binutils
+    need perf linux-perf
     need ansible-playbook ansible-core
     need_faketime
     need_python docker

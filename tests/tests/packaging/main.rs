@@ -10,6 +10,8 @@ mod quickstart;
 #[path = "../../released/records.rs"]
 mod records;
 mod release;
+mod rotation;
 mod settings;
+mod timeouts;
 mod tutorial;
 mod walkthrough;

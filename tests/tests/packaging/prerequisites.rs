@@ -8,8 +8,8 @@ use roster_util::testing::{busybox, skip_without};
 /// Copies the scripts, and replaces the host's cargo, apt and home directories. `stub FILE SCRIPT` writes a program.
 const SETUP: &str = r#"
     mkdir -p bin tests home/.cargo/bin
-    cp -r "$0/deploy" "$0/Cargo.toml" . && cp "$0"/tests/{run,cache.sh,steps.sh,tools.sh} tests
-    unset SUDO_USER CARGO_HOME CARGO_BUILD_JOBS ROSTER_BIN
+    cp -r "$0/deploy" "$0/Cargo.toml" . && cp "$0"/tests/{run,measure,rotation,*.sh} tests
+    unset SUDO_USER CARGO_HOME CARGO_BUILD_JOBS ROSTER_BIN ROSTER_DEADLINE_SECONDS
     export PATH=$PWD/bin:$PATH ROSTER_ROOT=$PWD/root ROSTER_TEST_RUN=nested
     stub() { printf '#!/bin/sh\n%s\n' "$2" > "$1" && chmod +x "$1"; }
     stub_cargo() { stub "$1/cargo" "[ \$1 != --version ] || exec echo cargo $2; echo building with $2; exit 1"; }
@@ -22,7 +22,7 @@ const SETUP: &str = r#"
 "#;
 
 /// Returns all output. `shell` is the command line that starts Bash.
-fn run_with(shell: &[&str], script: &str) -> String {
+pub(crate) fn run_with(shell: &[&str], script: &str) -> String {
     let checkout = tempfile::tempdir().unwrap();
     let mut command = Command::new(shell[0]);
     command.args(&shell[1..]).arg("-ec").arg(format!("{SETUP}{script}")).arg(repository());
