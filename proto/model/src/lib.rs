@@ -5,7 +5,8 @@
 //!
 //! * [`id`]: validated names and ids. Holding one proves that it is well-formed. [`target_name`] parses what users type.
 //! * [`spec`]: what the user asked for, and the rules that every spec must satisfy. [`to_compose`] maps it back to
-//!   Compose keys, and [`feature`] lists what daemons of earlier releases do not support.
+//!   Compose keys.
+//! * [`release`], [`protocol`]: which programs work together.
 //! * [`image`]: image references and configurations.
 //! * [`task`], [`node`], [`cause`]: what exists, and why it is in its state.
 //! * [`assignment`], [`listeners`], [`remote`], [`network`]: what the controller sends to an agent.
@@ -34,6 +35,7 @@ pub mod node;
 pub mod probe;
 pub mod protocol;
 mod published_port;
+pub mod release;
 pub mod remote;
 pub mod report;
 pub mod seccomp;
