@@ -62,6 +62,14 @@ impl Inventory {
         Ok(())
     }
 
+    /// Adds a worker that could not be surveyed, so that a later command without hosts reaches it.
+    pub fn remember_unreachable(&mut self, name: &str, destination: &str) {
+        if self.hosts.iter().all(|host| host.name != name) {
+            let (name, destination) = (name.to_owned(), destination.to_owned());
+            self.hosts.push(KnownHost { name, destination, ..Default::default() });
+        }
+    }
+
     pub fn remember(&mut self, host: &Survey, gets_controller: bool) {
         let known = KnownHost {
             name: host.name.clone(),

@@ -16,6 +16,7 @@ pub mod repair;
 pub mod restart;
 pub mod scripts;
 pub mod settings;
+pub mod skipped;
 pub mod ssh;
 pub mod subnets;
 pub mod survey;

@@ -49,7 +49,7 @@ pub fn steps(hosts: &[Survey], cluster: &Existing, controllers: usize) -> Vec<St
         let is_member = host.controller.is_some() && !cluster.controllers.is_empty();
         let is_new = !is_member && !is_counted && missing > 0;
         missing -= usize::from(is_new);
-        let rejoins = cluster.down.contains(&host.name) && (host.is_repairable || host.is_agent_expired);
+        let rejoins = cluster.down.contains(&host.name);
         Steps {
             install: host.installed.is_none()
                 || host.clusters().next().is_none() && (host.differs_from_package() || host.is_too_old()),
@@ -101,8 +101,7 @@ fn member_problem(host: &Survey, steps: &Steps, cluster: &Existing) -> Option<St
         return Some("its controller was removed from the cluster; run `rctl cluster leave --force` on it".to_owned());
     }
     let needs_upgrade = host.is_too_old() && !steps.install && (steps.agent || steps.controller);
-    needs_upgrade
-        .then(|| "its version of Roster cannot be joined over SSH; run `rctl cluster upgrade` first".to_owned())
+    needs_upgrade.then(|| "its version of Roster is too old for this rctl; run `rctl cluster upgrade` first".to_owned())
 }
 
 pub fn package_problem(host: &Survey) -> Option<String> {
@@ -121,7 +120,7 @@ pub fn package_problem(host: &Survey) -> Option<String> {
     } else if let Some(missing) = host.missing_dependencies.as_ref().filter(|_| !package.installs_dependencies) {
         format!("the tarball needs these packages, which are missing there: {missing}")
     } else if is_too_old(&package.build.version) {
-        format!("the package's version, {version}, cannot be set up over SSH: build a current one with deploy/deb")
+        format!("the package's version, {version}, is too old for this rctl: build a current one with deploy/deb")
     } else if package.is_downgrade {
         format!("it has a newer version than the package's, {version}: name a current one with --package")
     } else {

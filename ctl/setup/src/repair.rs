@@ -42,7 +42,8 @@ struct Controller {
 
 /// Returns whether anything needed a repair. A dry run only prints it.
 pub async fn run(context: &str, connections: &[Ssh], hosts: &mut [Survey], dry_run: bool) -> Result<bool, Error> {
-    if hosts.iter().all(|host| host.controller.is_none()) || hosts.iter().any(Survey::is_too_old) {
+    let controllers = || hosts.iter().filter(|host| host.controller.is_some());
+    if controllers().next().is_none() || controllers().any(Survey::is_too_old) {
         return Ok(false);
     }
     let cluster = Existing { id: hosts[0].clusters().next().map(str::to_owned), ..Default::default() };
@@ -99,8 +100,7 @@ fn controller_problems(hosts: &[Survey], health: &[Option<Health>]) -> Vec<Strin
                 return Some(format!("{}: its controller has a problem: {problem}", host.name));
             }
         }
-        let hint = if host.is_repairable { "" } else { "; after an address change, install a current package there" };
-        own.is_none().then(|| format!("{}: its controller is not running or has no leader{hint}", host.name))
+        own.is_none().then(|| format!("{}: its controller is not running or has no leader", host.name))
     };
     hosts.iter().zip(health).filter_map(problem).collect()
 }
@@ -145,7 +145,7 @@ async fn reconnect(connections: &[Ssh], hosts: &[Survey], settings: &[String]) -
         if !settings[index].is_empty() {
             ssh.run(scripts::CONFIGURE, &[("settings", settings[index].as_str())]).await?;
         }
-        if host.is_repairable && host.clusters().next().is_some() {
+        if !host.is_too_old() && host.clusters().next().is_some() {
             let has_controller = if host.controller.is_some() { "yes" } else { "" };
             let inputs = [("addresses", addresses.as_str()), ("has_controller", has_controller)];
             ssh.run(include_str!("scripts/reconnect.sh"), &inputs).await?;
@@ -209,7 +209,6 @@ mod tests {
             ],
             controller: Some(Member { cluster: "ours".into(), id: number.into() }),
             agent_cluster: Some("ours".into()),
-            is_repairable: true,
             ..Default::default()
         }
     }

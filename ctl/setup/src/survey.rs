@@ -7,7 +7,7 @@ use roster_ctl_common::{
     error::Error,
     text::{clean, problem},
 };
-use roster_model::{id::NodeId, time::Timestamp};
+use roster_model::{id::NodeId, release::Release, time::Timestamp};
 use roster_tls::Certificate;
 
 use crate::{
@@ -56,9 +56,6 @@ pub struct Survey {
     /// `ROSTER_ADVERTISE`.
     pub agent_advertise: Option<String>,
     pub clock: Option<Timestamp>,
-    /// Its version has `cluster join --at`, and lets a member's agent join again.
-    pub is_repairable: bool,
-    pub is_agent_expired: bool,
     pub controller_port: u16,
     /// Ports that Roster needs and another program has.
     pub busy_ports: Option<String>,
@@ -148,7 +145,6 @@ impl Survey {
         let certificate = get("agent_certificate").and_then(|text| STANDARD.decode(text).ok());
         let certificate = certificate.and_then(|der| Certificate::read(&der).ok());
         let clock = text("clock").parse::<u64>().ok().map(|seconds| Timestamp(seconds.saturating_mul(1_000_000)));
-        let is_agent_expired = certificate.as_ref().zip(clock).is_some_and(|(it, now)| it.expires <= now);
         let certified = certificate.map(|it| it.subject.name);
         let id = text("controller_id").parse().unwrap_or_default();
         Self {
@@ -181,8 +177,6 @@ impl Survey {
             listen: get("listen"),
             agent_advertise: get("agent_advertise"),
             clock,
-            is_repairable: is("repairable"),
-            is_agent_expired,
             controller_port: port.unwrap_or(CONTROLLER_PORT),
             busy_ports: get("busy_ports"),
             is_unpackaged: is("unpackaged"),
@@ -222,13 +216,46 @@ impl Survey {
     }
 }
 
-/// Whether the version can neither read a token from standard input nor check a cluster.
+/// Whether daemons of this version cannot be in one cluster with those of rctl's release.
 pub fn is_too_old(version: &str) -> bool {
-    version.starts_with("0.1.")
+    // A Debian package writes the pre-release 0.8.0-rc1 as 0.8.0~rc1.
+    Release::of(&version.replace('~', "-")) < Release::OLDEST_COMPATIBLE
+}
+
+/// A host to which ssh could not log in.
+#[derive(Debug)]
+pub struct Unreachable {
+    pub destination: String,
+    pub error: SshError,
 }
 
 /// Logs in to all hosts and surveys them. The error names every host that has failed.
 pub async fn survey_all(destinations: &[String], ssh_config: Option<&Path>) -> Result<(Vec<Ssh>, Vec<Survey>), Error> {
+    let results = survey_each(destinations, ssh_config).await;
+    Ok(all_or_errors(destinations.iter().zip(results), UNCHANGED)?.into_iter().unzip())
+}
+
+/// Like [`survey_all`], but returns the hosts to which ssh cannot log in, if at least one other host was surveyed.
+pub async fn survey_reachable(
+    destinations: &[String],
+    ssh_config: Option<&Path>,
+) -> Result<(Vec<Ssh>, Vec<Survey>, Vec<Unreachable>), Error> {
+    let results = survey_each(destinations, ssh_config).await;
+    let has_surveyed_host = results.iter().any(Result::is_ok);
+    let (mut reached, mut unreachable) = (Vec::new(), Vec::new());
+    for (destination, result) in destinations.iter().zip(results) {
+        match result {
+            Err(error @ SshError::Client(_)) if has_surveyed_host => {
+                unreachable.push(Unreachable { destination: destination.clone(), error });
+            }
+            result => reached.push((destination, result)),
+        }
+    }
+    let (connections, hosts) = all_or_errors(reached, UNCHANGED)?.into_iter().unzip();
+    Ok((connections, hosts, unreachable))
+}
+
+async fn survey_each(destinations: &[String], ssh_config: Option<&Path>) -> Vec<Result<(Ssh, Survey), SshError>> {
     anstream::eprintln!("Checking {}", destinations.join(", "));
     let survey = async |connected: Result<Ssh, SshError>| {
         let ssh = connected?;
@@ -238,8 +265,7 @@ pub async fn survey_all(destinations: &[String], ssh_config: Option<&Path>) -> R
         let survey = Survey::new(&ssh, &ssh.run(SCRIPT, &[]).await?);
         Ok((ssh, survey))
     };
-    let results = parallel(ssh::connect_all(destinations, ssh_config).await.into_iter().map(survey)).await;
-    Ok(all_or_errors(destinations.iter().zip(results), UNCHANGED)?.into_iter().unzip())
+    parallel(ssh::connect_all(destinations, ssh_config).await.into_iter().map(survey)).await
 }
 
 async fn wait_for_cloud_init(ssh: &Ssh) -> Result<(), SshError> {

@@ -50,9 +50,12 @@ Examples:
 Takes a backup, then upgrades each host under maintenance: the controllers first, and of them the leader last. \
 Containers keep running. It stops at the first failure, and ends with `rctl cluster check`. Run it again to continue.
 
+A worker that is Down and unreachable over SSH is skipped: run the command again when it is on. If a controller is \
+more than one release behind, nothing is changed: take a backup, and install the package on all hosts instead.
+
 Examples:
   rctl cluster upgrade
-  rctl cluster upgrade --dry-run --package roster_0.7.0_amd64.deb
+  rctl cluster upgrade --dry-run --package roster_0.8.0_amd64.deb
   rctl cluster upgrade lab@vm1 lab@vm2 lab@vm3      a cluster that was set up manually")]
     Upgrade(Upgrade),
 

@@ -2,7 +2,7 @@ use super::*;
 use crate::survey::{Build, Member, Offered};
 
 fn build() -> Build {
-    Build { version: "0.2.0".into(), digest: "new".into() }
+    Build { version: "9.0.0".into(), digest: "new".into() }
 }
 
 /// Fresh VMs as Vagrant makes them: one address that all share, and two private networks.
@@ -150,7 +150,7 @@ fn a_removed_node_joins_again_but_a_removed_controller_must_leave_first() {
     assert_eq!(steps(&hosts, &cluster, 0), [Steps { agent: true, ..Default::default() }]);
     let found = |hosts: &[Survey]| problems(hosts, &steps(hosts, &cluster, 0), &cluster).concat();
     assert_eq!(found(&hosts), "");
-    hosts[0].installed.as_mut().unwrap().version = "0.1.0".into();
+    hosts[0].installed.as_mut().unwrap().version = "0.6.0".into();
     assert!(found(&hosts).contains("rctl cluster upgrade"));
     hosts[0].controller = member(1);
     assert!(found(&hosts).contains("rctl cluster leave"));
@@ -173,8 +173,10 @@ fn an_agent_that_is_down_joins_again_if_its_version_allows_that() {
     let (mut hosts, mut cluster) = (fresh(4), Existing::default());
     assert!((0..100).any(|_| !advance(&mut hosts, &mut cluster)));
     cluster.down = cluster.nodes[1..].to_vec();
-    (hosts[0].is_repairable, hosts[1].is_repairable, hosts[2].is_agent_expired) = (true, true, true);
     let steps = steps(&hosts, &cluster, 3);
-    assert_eq!(steps.iter().map(|it| it.agent).collect::<Vec<_>>(), [false, true, true, false]);
+    assert_eq!(steps.iter().map(|it| it.agent).collect::<Vec<_>>(), [false, true, true, true]);
     assert_eq!(problems(&hosts, &steps, &cluster), [""; 0]);
+
+    hosts[3].installed.as_mut().unwrap().version = "0.6.0".into();
+    assert!(problems(&hosts, &steps, &cluster).concat().starts_with("lab@vm4: its version of Roster is too old"));
 }

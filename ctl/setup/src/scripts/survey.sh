@@ -97,7 +97,6 @@ if [ -z "$format" ]; then
 elif [ -n "$version" ]; then
     echo "version=$version"
     echo "build=$build"
-    ! rctl cluster join --help | grep -q -- '--at ' || echo repairable=yes
     [ -z "$(outdated_units)" ] || echo outdated=yes
     [ -e "$controller/identity/identity.json" ] || ! has_services || echo standalone=yes
 fi

@@ -33,6 +33,16 @@ use crate::{
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(format: Format, skip: &[Check], options: &ConnectOptions) -> Result<Outcome, Error> {
+    run_without(&[], format, skip, options).await
+}
+
+/// Like [`run`], but leaves these hosts out of the report and the exit code.
+pub(super) async fn run_without(
+    skipped_hosts: &[&str],
+    format: Format,
+    skip: &[Check],
+    options: &ConnectOptions,
+) -> Result<Outcome, Error> {
     let transport = roster_client::connected(options).await?;
     let mut interrupt = Interrupt::listen()?;
     let reports = match interrupt.or(reports(&transport)).await {
@@ -71,7 +81,7 @@ pub(super) async fn run(format: Format, skip: &[Check], options: &ConnectOptions
     let Some(probed) = probed? else { return Ok(Outcome::Detached) };
 
     findings.extend(probed);
-    findings.retain(|finding| !skip.contains(&finding.check));
+    findings.retain(|finding| !skip.contains(&finding.check) && !skipped_hosts.contains(&finding.host.as_str()));
     let report = Report::new(findings);
     print(&report, format)?;
     match report.passed {

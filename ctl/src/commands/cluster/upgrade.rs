@@ -14,8 +14,9 @@ use roster_ctl_setup::{
     plan,
     release::{self, Packages},
     restart, scripts,
+    skipped::{Members, SkippedWorker},
     ssh::{Ssh, SshError},
-    survey::{Survey, UNCHANGED, refusal, refuse, survey_all},
+    survey::{Survey, UNCHANGED, Unreachable, is_too_old, refusal, refuse, survey_reachable},
 };
 use roster_model::{node::Node, report::ServiceView};
 use roster_proto::wire;
@@ -34,6 +35,7 @@ struct Rollout {
     packages: Packages,
     connections: Vec<Ssh>,
     hosts: Vec<Survey>,
+    unreachable: Vec<Unreachable>,
     context: String,
     inventory: Inventory,
     /// `None`: the cluster was set up manually, and this machine has no context for it yet.
@@ -48,15 +50,15 @@ pub(crate) async fn run(args: Upgrade, options: &ConnectOptions) -> Result<Outco
     write_out(&rollout.describe())?;
     let has_work = rollout.hosts.iter().any(|host| rollout.is_due(host));
     if args.remote.dry_run {
-        if let Some(access) = rollout.access.as_ref().filter(|_| has_work) {
-            rollout.check_cluster(access).await?;
-        }
+        rollout.check_dry_run(has_work).await?;
         return Ok(if has_work { Outcome::Changes } else { Outcome::Done });
     }
     let access = rollout.connect(options).await?;
     access.save_route(&rollout.context, &rollout.inventory)?;
+    let skipped = rollout.find_skipped(&access).await?;
+    rollout.remember_skipped(&skipped)?;
     if has_work {
-        rollout.check_cluster(&access).await?;
+        rollout.check_cluster(&access, &skipped).await?;
         backup::backup(&args.backup.map_or_else(|| rollout.backup_file(), Ok)?, &mut access.cluster()).await?;
     }
     let (hosts, connections) = (rollout.hosts.clone(), std::mem::take(&mut rollout.connections));
@@ -65,8 +67,15 @@ pub(crate) async fn run(args: Upgrade, options: &ConnectOptions) -> Result<Outco
     // A host is never left halfway, so Ctrl-C takes effect between hosts.
     while let Some(status) = interrupt.or(until(async || rollout.healthy_status(&access).await)).await.transpose()? {
         let Some(next) = plan::next_to_upgrade(&hosts, status.leader, rollout.inventory.upgrading.as_deref()) else {
+            if has_work {
+                let Some(announced) = interrupt.or(wait_for_common_protocol(&access)).await else { break };
+                announced?;
+            }
             write_out("\n")?;
-            return check::run(Format::Table, &args.remote.skip.checks, &access.options).await;
+            let names: Vec<&str> = skipped.iter().map(|worker| worker.name.as_str()).collect();
+            let checked = check::run_without(&names, Format::Table, &args.remote.skip.checks, &access.options).await;
+            warn_of_skipped(&skipped);
+            return checked;
         };
         let (host, ssh) = (hosts.remove(next), connections.remove(next));
         rollout.upgrade(host, ssh, &access, &status).await.map_err(|error| rollout.stopped(host, &error))?;
@@ -94,19 +103,26 @@ impl Rollout {
             };
             let context = access::selected_context(options)?.ok_or_else(unknown)?;
             let mut inventory = Some(open(&context)?).filter(|it| !it.hosts.is_empty()).ok_or_else(unknown)?;
-            let access = Access::open(&access::with_context(options, &context), &inventory).await?;
+            let access = open_access(options, &context, &inventory).await?;
             let (status, nodes) = (access.status().await?, access.nodes().await?);
             inventory.hosts.retain(|host| {
                 nodes.iter().any(|it| it.id.as_str() == host.name)
                     || status.controllers.iter().any(|it| it.name == host.name)
             });
             let destinations: Vec<String> = inventory.hosts.iter().map(|host| host.destination.clone()).collect();
-            let (connections, mut hosts) = survey_all(&destinations, inventory.ssh_config.as_deref()).await?;
+            let (connections, mut hosts, unreachable) =
+                survey_reachable(&destinations, inventory.ssh_config.as_deref()).await?;
             packages.offer(&connections, &mut hosts, true).await?;
             refuse(&problems(&hosts, Some(&status.cluster)), UNCHANGED)?;
-            Self { packages, connections, hosts, context, inventory, access: Some(access) }
+            Self { packages, connections, hosts, unreachable, context, inventory, access: Some(access) }
         } else {
-            let (connections, mut hosts) = survey_all(&args.hosts, args.remote.ssh_config.as_deref()).await?;
+            let (connections, mut hosts, unreachable) =
+                survey_reachable(&args.hosts, args.remote.ssh_config.as_deref()).await?;
+            // The installed versions decide here, because asking the cluster may need a new user.
+            let controllers = hosts.iter().filter(|host| host.controller.is_some());
+            refuse_old_controllers(
+                controllers.filter_map(|host| Some((&*host.name, &*host.installed.as_ref()?.version))),
+            )?;
             packages.offer(&connections, &mut hosts, true).await?;
             let cluster = hosts.iter().flat_map(Survey::clusters).next();
             refuse(&problems(&hosts, cluster), UNCHANGED)?;
@@ -116,9 +132,8 @@ impl Rollout {
                 .map_or_else(|| access::new_context_name(options.context.as_deref(), &hosts[0].name), Ok)?;
             let mut inventory = open(&context)?;
             hosts.iter().for_each(|host| inventory.remember(host, false));
-            let options = access::with_context(options, &context);
-            let access = if known.is_some() { Some(Access::open(&options, &inventory).await?) } else { None };
-            Self { packages, connections, hosts, context, inventory, access }
+            let access = if known.is_some() { Some(open_access(options, &context, &inventory).await?) } else { None };
+            Self { packages, connections, hosts, unreachable, context, inventory, access }
         };
         Ok(rollout)
     }
@@ -147,12 +162,46 @@ impl Rollout {
         if let Some(access) = self.access.take() {
             return Ok(access);
         }
-        let controller = self.hosts.iter().position(|host| host.controller.is_some());
-        let controller =
-            controller.ok_or_else(|| Error::Usage("name the hosts with the controllers too".to_owned()))?;
+        let Some(controller) = self.hosts.iter().position(|host| host.controller.is_some()) else {
+            let describe = |host: &Unreachable| format!("{}: {}", host.destination, host.error);
+            refuse(&self.unreachable.iter().map(describe).collect::<Vec<_>>(), UNCHANGED)?;
+            return Err(Error::Usage("name the hosts with the controllers too".to_owned()));
+        };
         access::create_context(&self.context, &self.connections[controller]).await?;
         write_out(&format!("Saved an admin's credentials as the current context, {}.\n", self.context))?;
-        Access::open(&access::with_context(options, &self.context), &self.inventory).await
+        open_access(options, &self.context, &self.inventory).await
+    }
+
+    /// A dry run creates no context. Without one, it cannot ask the cluster which nodes are Down.
+    async fn check_dry_run(&self, has_work: bool) -> Result<(), Error> {
+        let Some(access) = &self.access else {
+            for Unreachable { destination, error } in &self.unreachable {
+                warn(&format!("{destination} will be skipped if it is a worker whose node is Down: {error}"));
+            }
+            return Ok(());
+        };
+        let skipped = self.find_skipped(access).await?;
+        if has_work {
+            self.check_cluster(access, &skipped).await?;
+        }
+        warn_of_skipped(&skipped);
+        Ok(())
+    }
+
+    /// Fails if a host is unreachable that is not a worker whose node is Down.
+    async fn find_skipped(&self, access: &Access) -> Result<Vec<SkippedWorker>, Error> {
+        let (status, nodes) = (access.status().await?, access.nodes().await?);
+        let members = Members { nodes: &nodes, controllers: &status.controllers, known: &self.inventory.hosts };
+        members.find_skipped(&self.hosts, &self.unreachable).map_err(|problems| refusal(&problems, UNCHANGED))
+    }
+
+    fn remember_skipped(&mut self, skipped: &[SkippedWorker]) -> Result<(), Error> {
+        for SkippedWorker { name, destination } in skipped {
+            if let Some(destination) = destination {
+                self.inventory.remember_unreachable(name, destination);
+            }
+        }
+        self.inventory.store()
     }
 
     /// Restarting a controller while another one is down could lose the quorum.
@@ -168,22 +217,22 @@ impl Rollout {
     }
 
     /// Refuses an upgrade that could lose the quorum, or make an agent newer than a controller.
-    async fn check_cluster(&self, access: &Access) -> Result<(), Error> {
+    async fn check_cluster(&self, access: &Access, skipped: &[SkippedWorker]) -> Result<(), Error> {
         let is_named = |id: u64| self.hosts.iter().flat_map(|host| &host.controller).any(|member| member.id == id);
         let omitted = self.healthy_status(access).await?.controllers.into_iter().filter(|it| !is_named(it.id));
         let problem_of = |it: wire::Controller| format!("controller {} is not among the hosts: name it too", it.name);
         refuse(&omitted.map(problem_of).collect::<Vec<_>>(), UNCHANGED)?;
 
-        let warn = |text: String| anstream::eprintln!("{}", problem(&format!("warning: {text}")));
         for Node { id, .. } in access.nodes().await? {
-            if self.hosts.iter().all(|host| host.name != id.as_str()) {
-                warn(format!("node {id} is not among the hosts, and is not upgraded: name it too"));
+            let is_skipped = skipped.iter().any(|worker| worker.name == id.as_str());
+            if !is_skipped && self.hosts.iter().all(|host| host.name != id.as_str()) {
+                warn(&format!("node {id} is not among the hosts, and is not upgraded: name it too"));
             }
         }
         let services = roster_client::services(&access.control(), wire::ListServicesRequest::default()).await?.services;
         for ServiceView { id, spec, .. } in all(services)? {
             if spec.task.singleton && !spec.task.outlasts_lease {
-                warn(format!("{id} has `x-singleton: true`, and restarts if a daemon takes more than 3 s to restart"));
+                warn(&format!("{id} has `x-singleton: true`, and restarts if a daemon takes more than 3 s to restart"));
             }
         }
         Ok(())
@@ -204,12 +253,14 @@ impl Rollout {
         let name = &host.name;
         let progress = |text: &str| anstream::eprintln!("{name}: {text}");
         let before = access.node(name).await?;
+        // The controllers keep the node of an agent that is too old under maintenance, until it is upgraded.
+        let maintained = before.as_ref().filter(|node| !is_too_old(&node.description.agent_version));
         // A maintenance that the user has begun is theirs to end.
         let is_resumed = self.inventory.upgrading.replace(name.clone()).as_ref() == Some(name);
         self.inventory.ends_maintenance =
-            is_resumed && self.inventory.ends_maintenance || before.as_ref().is_some_and(|it| it.maintenance.is_none());
+            is_resumed && self.inventory.ends_maintenance || maintained.is_some_and(|it| it.maintenance.is_none());
         self.inventory.store()?;
-        if before.as_ref().is_some_and(|node| node.maintenance.is_none_or(|it| it.until < now().plus(MAINTENANCE))) {
+        if maintained.is_some_and(|node| node.maintenance.is_none_or(|it| it.until < now().plus(MAINTENANCE))) {
             restart::maintain(access, name, MAINTENANCE).await?;
         }
         restart::transfer_leadership(access, host, status).await?;
@@ -243,6 +294,53 @@ impl Rollout {
         let heading = format!("the upgrade has stopped at {name}; the same command continues it");
         refusal(&problems, &heading)
     }
+}
+
+/// Connects to the cluster, unless it is too old for a rolling upgrade.
+async fn open_access(options: &ConnectOptions, context: &str, inventory: &Inventory) -> Result<Access, Error> {
+    let access = Access::open(&access::with_context(options, context), inventory).await?;
+    refuse_old_controllers(access.status().await?.controllers.iter().map(|it| (&*it.name, &*it.release)))?;
+    Ok(access)
+}
+
+/// Only the controllers of adjacent releases work together. `controllers` has the name and version of each.
+fn refuse_old_controllers<'a>(controllers: impl Iterator<Item = (&'a str, &'a str)>) -> Result<(), Error> {
+    let too_old = controllers.filter(|(_, version)| is_too_old(version));
+    let too_old: Vec<String> =
+        too_old.map(|(name, version)| format!("controller {name} has version {version}")).collect();
+    refuse(
+        &too_old,
+        "no host was changed, because the cluster is more than one release behind. Take a backup with `rctl cluster \
+         backup FILE`, then install the package on all hosts, those with a controller first. No release in between \
+         is needed, and containers keep running",
+    )
+}
+
+/// The cluster refuses the check's stack until the last upgraded controller has announced its protocol.
+async fn wait_for_common_protocol(access: &Access) -> Result<(), Error> {
+    until(async || {
+        let controllers = access.status().await?.controllers;
+        let newest = controllers.iter().map(|it| it.protocol).max();
+        let older = controllers.iter().filter(|it| Some(it.protocol) != newest);
+        let problems: Vec<String> =
+            older.map(|it| format!("controller {} still runs {}", it.name, it.release)).collect();
+        refuse(&problems, "the upgrade is incomplete")
+    })
+    .await
+}
+
+fn warn_of_skipped(skipped: &[SkippedWorker]) {
+    for SkippedWorker { name, destination } in skipped {
+        let (reason, remedy) = match destination {
+            Some(_) => ("unreachable over SSH", "run `rctl cluster upgrade` again"),
+            None => ("not among the hosts", "name it too in `rctl cluster upgrade`"),
+        };
+        warn(&format!("{name} is skipped, because it is Down and {reason}. When it is on, {remedy}"));
+    }
+}
+
+fn warn(text: &str) {
+    anstream::eprintln!("{}", problem(&format!("warning: {text}")));
 }
 
 fn problems(hosts: &[Survey], cluster: Option<&str>) -> Vec<String> {

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use roster_model::{
     node::{Availability, Node, NodeState},
+    release::Release,
     units::{Bytes, HumanDuration},
 };
 use roster_proto::{
@@ -63,19 +64,34 @@ impl Reports {
             let warning = |it: &wire::FirewallWarning| Check::Firewall.failed(host, &it.cause, on(host, &it.remedy));
             findings.extend(state.firewall.iter().map(warning));
             findings.extend(state.firewall.is_empty().then(|| Check::Firewall.passed(host, "")));
-            if node.current_availability() != Availability::Active {
-                let reason = format!("it accepts no containers; `rctl node activate {host}` changes that");
-                findings.push(Check::Container.skipped(host, reason));
-            } else if let Some(reason) = node.disk_pressure() {
-                findings.push(Check::Container.skipped(host, reason));
-            }
+            findings.extend(self.explain_unusable(node));
         }
         findings
     }
 
     pub(super) fn usable(&self) -> Vec<Host<'_>> {
-        let active = self.responding().filter(|host| host.node.current_availability() == Availability::Active);
-        active.filter(|host| host.node.disk_pressure().is_none()).collect()
+        self.responding().filter(|host| self.explain_unusable(host.node).is_none()).collect()
+    }
+
+    /// Why the check's containers cannot start on the node. Their spec is new, so the cluster refuses it while a
+    /// controller is older, and an older agent does not get it.
+    fn explain_unusable(&self, node: &Node) -> Option<Finding> {
+        let host = node.id.as_str();
+        let controllers = &self.status.controllers;
+        let required = controllers.iter().map(|it| Release::of(&it.release)).fold(Release::current(), Ord::max);
+        if let Some(older) = controllers.iter().find(|it| Release::of(&it.release) < required) {
+            // A warning, because `versions` passes if only rctl is newer.
+            let cause = format!("containers are not checked while controller {} runs {}", older.name, older.release);
+            return Some(Check::Container.warning(host, cause, "rctl cluster upgrade"));
+        }
+        let reason = if Release::of(&node.description.agent_version) < required {
+            "it gets no new containers until it is upgraded".to_owned()
+        } else if node.current_availability() != Availability::Active {
+            format!("it accepts no containers; `rctl node activate {host}` changes that")
+        } else {
+            node.disk_pressure()?.to_owned()
+        };
+        Some(Check::Container.skipped(host, reason))
     }
 
     pub(super) fn overlay_port(&self) -> u32 {

@@ -8,7 +8,6 @@ use futures::future::join_all;
 use roster_client::{Transport, all};
 use roster_ctl_common::error::Error;
 use roster_model::{
-    feature::Feature,
     probe::Probe,
     report::ServiceView,
     spec::{HTTP_PORT, HTTPS_PORT},
@@ -63,9 +62,6 @@ async fn check_host(
     ports: &BTreeSet<u16>,
 ) -> Vec<Finding> {
     let (name, description) = (target.name(), &target.node.description);
-    if !description.features.iter().any(|feature| feature == Feature::Proxy.name()) {
-        return vec![CHECK.skipped(name, "its release serves no routes")];
-    }
     let Some((source, task)) = source else {
         return vec![CHECK.skipped(name, "there is no other host with containers")];
     };

@@ -53,7 +53,9 @@ fn source_address(host: Ipv4Addr) -> Option<Ipv4Addr> {
 impl Ranges {
     fn findings(&self, host: &str, state: &wire::HostState, claims: &[Claim], own: Option<Ipv4Addr>) -> Vec<Finding> {
         let Ok(bridge) = state.bridge_subnet.parse::<Subnet>() else {
-            return vec![Check::Subnets.skipped(host, "it needs a newer version: run `rctl cluster upgrade`")];
+            return vec![
+                Check::Subnets.skipped(host, format!("its bridge has the invalid subnet {:?}", state.bridge_subnet)),
+            ];
         };
         let servers = state.dns_servers.iter().filter_map(|it| it.parse::<Ipv4Addr>().ok());
         let mut used: Vec<(Ipv4Addr, u8, String)> =
