@@ -149,7 +149,7 @@ impl Hosts {
         rctl.args(["cluster", "upgrade", SKIPPED_CHECKS, "--package"]).arg(self.package()).args(arguments);
         rctl.env_clear().env("PATH", path_with(&self.path("bin"))).env("TMPDIR", env::temp_dir());
         rctl.env("XDG_CONFIG_HOME", self.path("config")).env("NO_COLOR", "1");
-        rctl.env("HOSTS_DIRECTORY", self.directory.path()).env("PROGRAMS", programs());
+        rctl.env("LAB_DIRECTORY", self.directory.path()).env("PROGRAMS", programs());
         rctl.stdin(Stdio::null()).stdout(File::create(&stdout).unwrap()).stderr(File::create(&stderr).unwrap());
         let mut rctl = rctl.spawn().unwrap();
         let pid = Pid::from_raw(rctl.id().cast_signed());

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Stands in for ssh: runs the command in the network namespace of a lab's host, with that host's own system directories.
-# $HOSTS_DIRECTORY has a directory for each host.
+# $LAB_DIRECTORY has a directory for each host.
 set -eu
 
 while [ "$1" != -- ]; do
@@ -9,7 +9,7 @@ while [ "$1" != -- ]; do
     shift
 done
 name=${2#*@} command=$3
-export HOST_DIRECTORY="$HOSTS_DIRECTORY/$name"
+export HOST_DIRECTORY="$LAB_DIRECTORY/$name"
 
 fail() {
     echo "ssh: connect to host $name port 22: $1" >&2
