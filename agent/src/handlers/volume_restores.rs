@@ -1,6 +1,6 @@
 //! Carries out the leader's orders for the steps of a restore.
 
-use std::{io::Read, path::Path, time::Duration};
+use std::{io::Read, time::Duration};
 
 use futures::StreamExt;
 use roster_agent_containers::linux::{Replacement, RestoreTarget, Restores};
@@ -59,21 +59,6 @@ fn execute_step(
         (Step::Discard, _) => restores.discard(part)?,
     }
     Ok(None)
-}
-
-/// For a leader before 0.7.0.
-pub(super) async fn replace_path(
-    restores: Restores,
-    wire::ReplaceHostPath { path, is_file }: wire::ReplaceHostPath,
-    archive: Archive,
-    answers: Answers,
-) -> Result<(), Failure> {
-    let incoming = reader(archive);
-    if let Some(kept) = blocking(move || restores.replace_path(Path::new(&path), is_file, incoming)).await? {
-        // The caller may have disconnected.
-        _ = answers.send(output(Answer::OldContent(kept))).await;
-    }
-    Ok(())
 }
 
 fn reader(mut archive: Archive) -> impl Read + Send {

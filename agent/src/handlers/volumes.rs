@@ -54,7 +54,6 @@ async fn dispatch(host: &HostHandlers, request: Request, archive: Archive, answe
         Request::Rename(order) => volume_moves::rename(host, order).await,
         Request::InspectContent(place) => volume_snapshots::inspect(runtime, place, answers).await,
         Request::InspectPath(order) => volume_backups::inspect_path(runtime, order, answers).await,
-        Request::ReplacePath(order) => volume_restores::replace_path(runtime.restores(), order, archive, answers).await,
         Request::Restore(order) => volume_restores::execute(runtime.restores(), order, archive, answers).await,
         Request::HoldCopies(copies) => volume_backups::hold_copies(runtime, copies, archive, answers).await,
         Request::List(wire::VolumesHere { names, measure }) => {
@@ -151,9 +150,6 @@ async fn import(
     let (volume, handle) = (wanted_volume(order.volume.unwrap_or_default())?, Handle::current());
     let incoming = chunks::reader(move || handle.block_on(archive.next()).transpose());
     let old_content = runtime.import_volume(&volume, mode, layout, incoming).await?;
-    if order.is_restored_anonymous {
-        runtime.mark_restored(volume.name).await?;
-    }
     if let Some(name) = old_content {
         // The caller may have disconnected.
         _ = answers.send(output(Answer::OldContent(name))).await;

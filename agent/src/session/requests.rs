@@ -297,7 +297,6 @@ async fn produce_volumes<S: Handlers>(
     let archive = match &request {
         volume_request::Request::Import(_)
         | volume_request::Request::ImportOrder(_)
-        | volume_request::Request::ReplacePath(_)
         | volume_request::Request::HoldCopies(_)
         | volume_request::Request::Send(_) => archive(uploads, id).await?,
         volume_request::Request::Restore(order) if order.step() == wire::restore_order::Step::Stage => {

@@ -3,7 +3,6 @@
 mod adopt;
 pub(super) mod anonymous;
 mod backup;
-mod direct_import;
 mod files;
 mod import_order;
 mod import_target;

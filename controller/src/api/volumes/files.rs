@@ -8,12 +8,9 @@ use std::{
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
-use roster_controller_core::{
-    protocol::BACKUPS,
-    state::{
-        ClusterState,
-        command::{Command, CommandError},
-    },
+use roster_controller_core::state::{
+    ClusterState,
+    command::{Command, CommandError},
 };
 use roster_model::{
     collect::CollectBTree,
@@ -28,7 +25,7 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::{Status, Streaming};
 
 use super::{
-    direct_import, import_order,
+    import_order,
     import_target::{self, Target},
     on_nodes, restores,
     upload::{self, EMPTY_ARCHIVE},
@@ -126,15 +123,8 @@ pub(super) async fn import(
     let Some(Sent::Header(header)) = archive.message().await?.and_then(|first| first.part) else {
         return Err(Status::invalid_argument("the first message must name the volume"));
     };
-    if let Some(options) = &header.restore {
-        all_know(&cluster.read(), BACKUPS, "cannot restore stacks")?;
-        if mode != Mode::Replace {
-            return Err(Status::invalid_argument("only Replace restores data"));
-        }
-        if let Some(direct) = direct_import::prepare(cluster, requester, &header, options).await? {
-            let old_content = upload::send(broker, &direct.node, direct.order.clone(), chunks(archive)).await?;
-            return direct.complete(cluster, broker, old_content).await;
-        }
+    if header.restore.is_some() {
+        return Err(Status::failed_precondition("a restore needs rctl 0.7.0 or later: upgrade rctl"));
     }
     let name = VolumeName::new(header.name).map_err(invalid_id)?;
     let lock = import_lock(&name).lock_owned().await;
@@ -162,7 +152,7 @@ pub(super) async fn import(
     let is_first = is_first_data(&state, broker, &name, &node).await?;
     let creates = !state.volumes.contains_key(&name);
     // After a typo, the service would start again without the restored files.
-    if mode == Mode::Replace && creates && is_first && header.restore.is_none() {
+    if mode == Mode::Replace && creates && is_first {
         return Err(refused(CommandError::NoSuchVolume(name)));
     }
     let (succeeded, outcome) = oneshot::channel::<()>();
@@ -179,7 +169,7 @@ pub(super) async fn import(
             drop(lock);
         }
     });
-    let imported = match record(cluster, requester, &name, &node, header.restore.as_ref()).await {
+    let imported = match record(cluster, requester, &name, &node).await {
         Ok(()) => send(cluster, broker, &name, &node, mode, archive).await,
         Err(error) => Err(error),
     };
@@ -255,17 +245,8 @@ async fn undo(
     Ok(())
 }
 
-async fn record(
-    cluster: &Cluster,
-    requester: &Requester,
-    name: &VolumeName,
-    node: &NodeId,
-    restored: Option<&wire::RestoreOptions>,
-) -> Result<(), Status> {
+async fn record(cluster: &Cluster, requester: &Requester, name: &VolumeName, node: &NodeId) -> Result<(), Status> {
     if !name.is_of_replica() {
-        if let Some(options) = restored {
-            direct_import::create_volume(cluster, requester, name, node, options).await?;
-        }
         let state = cluster.read();
         if !state.volumes.contains_key(name) {
             let spec = VolumeSpec::default();

@@ -3,7 +3,6 @@
 
 use roster_controller_core::state::ClusterState;
 use roster_model::{
-    feature::Feature,
     id::{NodeId, VolumeName},
     spec::{Mount, sent_files::STORED_ENTRY},
     task::{Task, TaskState},
@@ -18,25 +17,18 @@ use tonic::Status;
 use crate::survey::place;
 
 pub(super) fn for_agent(state: &ClusterState, name: &VolumeName, node: &NodeId, mode: Mode) -> Result<Request, Status> {
-    let volume = place(state, name, node);
-    let has_modes = state.node_knows(node, Feature::VolumeImportModes);
-    let refusal = match (mode, running_user(state, name, node)) {
-        (Mode::Replace, Some(user)) => {
-            format!("volume {name} cannot be replaced while {user} has it mounted: run `rctl stop {user}` first")
-        }
-        (_, mounted_by) if has_modes => {
-            let (mode, layout) = (mode.into(), layout(state, name).into());
-            let order = wire::ImportOrder { volume: Some(volume), mode, mounted_by, layout, ..Default::default() };
-            return Ok(Request::ImportOrder(order));
-        }
-        (Mode::Replace, None) => format!("the agent of node {node} cannot replace volumes: upgrade it first"),
-        (Mode::Add, Some(user)) => format!(
-            "{user} has volume {name} mounted, and the agent of node {node} is too old to protect its files: run \
-             `rctl stop {user}` first, or overwrite them with --force"
-        ),
-        (Mode::Add, None) | (Mode::Force, _) => return Ok(Request::Import(volume)),
-    };
-    Err(Status::failed_precondition(refusal))
+    let mounted_by = running_user(state, name, node);
+    if let (Mode::Replace, Some(user)) = (mode, &mounted_by) {
+        return Err(Status::failed_precondition(format!(
+            "volume {name} cannot be replaced while {user} has it mounted: run `rctl stop {user}` first"
+        )));
+    }
+    Ok(Request::ImportOrder(wire::ImportOrder {
+        volume: Some(place(state, name, node)),
+        mode: mode.into(),
+        mounted_by,
+        layout: layout(state, name).into(),
+    }))
 }
 
 pub(super) fn layout(state: &ClusterState, name: &VolumeName) -> Layout {

@@ -34,11 +34,7 @@ pub(crate) async fn start(args: Start, options: &ConnectOptions) -> Result<Outco
     start_targets(args.targets, args.waiting, options).await
 }
 
-pub(crate) async fn start_targets(
-    targets: Vec<String>,
-    waiting: Waiting,
-    options: &ConnectOptions,
-) -> Result<Outcome, Error> {
+async fn start_targets(targets: Vec<String>, waiting: Waiting, options: &ConnectOptions) -> Result<Outcome, Error> {
     let transport = roster_client::connected(options).await?;
     let request = wire::StartRequest { targets, ..Default::default() };
     let started = Containers::new(transport.clone()).start(request).await?;

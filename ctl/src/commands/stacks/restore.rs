@@ -1,7 +1,6 @@
 //! `restore`: replaces a stack's data with that of an archive, whether or not the stack is deployed.
 
 mod archive;
-mod legacy;
 mod plan;
 mod staged;
 mod survey;
@@ -28,8 +27,8 @@ use roster_views::time::ago;
 
 use self::{archive::Archive, plan::Step, survey::Survey};
 use crate::{
-    backup_items, cli::RestoreStack, commands::containers::start_stop, confirmation::confirm, interrupt::Interrupt,
-    ownership, restore_progress, volume_revert,
+    backup_items, cli::RestoreStack, confirmation::confirm, interrupt::Interrupt, ownership, restore_progress,
+    volume_revert,
 };
 
 /// Chunks between the thread that reads and the connection.
@@ -69,15 +68,11 @@ pub(crate) async fn run(args: RestoreStack, options: &ConnectOptions) -> Result<
     let mut selected = owners::by_stack(stack);
     selected.volumes = volume_names(&steps);
     ownership::confirm_change(&client, selected).await?;
-    let downtime = match (survey.deployed.iter().any(|view| !view.stopped), survey.supports_restores) {
-        (false, _) => String::new(),
-        (true, true) => format!(" All of stack {stack} restarts once the data is on its nodes."),
-        (true, false) => format!(" All of stack {stack} stops meanwhile."),
+    let downtime = match survey.deployed.iter().any(|view| !view.stopped) {
+        true => format!(" All of stack {stack} restarts once the data is on its nodes."),
+        false => String::new(),
     };
     confirm(&args.sure, &format!("This replaces any present data there, and keeps what it replaces.{downtime}"))?;
-    if !survey.supports_restores {
-        return restore_item_by_item(archive, &survey, &steps, &args, options).await;
-    }
     let restore = async {
         let status = staged::restore(archive, stack, steps, &mut volumes).await?;
         let outcome = finish(stack, &status, &args, options).await?;
@@ -113,31 +108,6 @@ async fn finish(
     restore_progress::await_services(status, args.waiting, options).await
 }
 
-async fn restore_item_by_item(
-    archive: Archive,
-    survey: &Survey,
-    steps: &[Step],
-    args: &RestoreStack,
-    options: &ConnectOptions,
-) -> Result<Outcome, Error> {
-    let stack = &survey.stack;
-    notice::note("a daemon is older than 0.7.0, so an interruption would leave only a part of the data restored");
-    let running = Vec::from_iter(survey.deployed.iter().filter(|view| !view.stopped).cloned());
-    let restored = Interrupt::listen()?.or(legacy::stop_and_import(archive, survey, steps, &running, options)).await;
-    if !matches!(restored, Some(Ok(()))) {
-        let start = if running.is_empty() { String::new() } else { format!(", and then `rctl start {stack}/`") };
-        notice::note(&format!("stack {stack} may have only a part of the archive's data; restore it again{start}"));
-        return restored.map_or(Ok(Outcome::Detached), |result| result.map(|()| Outcome::Done));
-    }
-    volume_revert::note_completed_jobs(&mut roster_client::volumes(options).await?, options, volume_names(steps))
-        .await?;
-    if running.is_empty() {
-        return print_next_step(survey).map(|()| Outcome::Done);
-    }
-    let services = running.iter().map(|view| view.id.to_string()).collect();
-    until_interrupted("The data is restored.", start_stop::start_targets(services, args.waiting, options)).await
-}
-
 fn volume_names(steps: &[Step]) -> Vec<String> {
     steps.iter().filter_map(Step::volume).map(ToString::to_string).collect()
 }
@@ -171,10 +141,7 @@ impl Plan {
                 Err(obstacle) => _ = plan.obstacles.insert(index, obstacle.to_string()),
             }
         }
-        match survey.supports_restores {
-            true => plan.place_by_cluster(archive, survey, volumes).await?,
-            false => plan.place_for_older_daemons(manifest, survey, volumes).await?,
-        }
+        plan.place_by_cluster(archive, survey, volumes).await?;
         for (position, step) in plan.steps.iter().enumerate() {
             let is_same_place =
                 |other: &&Step| other.item.location == step.item.location && other.item.node == step.item.node;
@@ -205,23 +172,6 @@ impl Plan {
                     .push(format!("{item} is left out, because {node} shares that directory with another node"));
             } else {
                 self.steps.push(step);
-            }
-        }
-        Ok(())
-    }
-
-    async fn place_for_older_daemons(
-        &mut self,
-        manifest: &Manifest,
-        survey: &Survey,
-        volumes: &mut Volumes,
-    ) -> Result<(), Error> {
-        let nodes = legacy::nodes(survey, manifest, &self.steps, volumes).await?;
-        match nodes.assign(&Vec::from_iter(self.steps.iter().map(|step| step.item.clone()))) {
-            Ok(items) => self.steps.iter_mut().zip(items).for_each(|(step, item)| step.item = item),
-            Err(no_node) => {
-                let group = std::mem::take(&mut self.steps).into_iter().filter(|step| step.item.group == no_node.group);
-                self.obstacles.extend(group.map(|step| (step.index, no_node.to_string())));
             }
         }
         Ok(())

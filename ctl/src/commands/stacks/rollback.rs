@@ -1,9 +1,9 @@
-//! `rollback`: applies an earlier revision of a stack, and with `--data` first returns its volumes to that time.
+//! `rollback`: applies an earlier revision of a stack, and with `--data` also returns its volumes to that time.
 
 use roster_client::{
-    Client, ConnectOptions, all,
+    Client, ConnectOptions,
     apply::{Apply, StackSource, request_plan},
-    force, lookup,
+    force,
 };
 use roster_ctl_common::{
     error::{Error, Outcome},
@@ -11,11 +11,7 @@ use roster_ctl_common::{
     output::write_out,
     service_list,
 };
-use roster_model::{
-    collect::CollectBTree,
-    id::Version,
-    report::{ServiceAction, ServiceView},
-};
+use roster_model::{collect::CollectBTree, id::Version, report::ServiceAction};
 use roster_proto::wire;
 
 use super::apply::{self, review::Review};
@@ -25,17 +21,17 @@ pub(crate) async fn run(args: Rollback, client: &mut Client, options: &ConnectOp
     let stack = targets::stack_or_current(args.stack.as_deref())?;
     refuse_service(client, &stack).await?;
     let mut earlier =
-        wire::EarlierStack { stack: stack.clone(), revision: args.revision.unwrap_or_default(), with_data: false };
+        wire::EarlierStack { stack: stack.clone(), revision: args.revision.unwrap_or_default(), with_data: args.data };
     let transport = roster_client::connected(options).await?;
     let (mut volumes, mut reverts) = (roster_client::volumes_over(transport.clone()), Vec::new());
     let mut staying = Vec::new();
-    // It is unknown for controllers that cannot switch code and data in one step.
     let mut current_revision = None;
     if args.data {
         let found = volumes.revision_snapshots(earlier.clone()).await?.into_inner();
         earlier.revision = found.revision;
-        current_revision = found.current_revision;
-        earlier.with_data = current_revision.is_some();
+        // A controller that does not send this field would ignore `with_data`, and return only the code.
+        let unsupported = || Error::Refused("--data needs controllers of release 0.7.0 or later".to_owned());
+        current_revision = Some(found.current_revision.ok_or_else(unsupported)?);
         for snapshot in found.snapshots {
             reverts.push(volume_revert::plan(&mut volumes, snapshot).await?);
         }
@@ -70,16 +66,6 @@ pub(crate) async fn run(args: Rollback, client: &mut Client, options: &ConnectOp
         anstream::eprintln!("returning stack {stack} to the code and data of revision {revision}");
         if !staying.is_empty() {
             notice::warn(&format!("this data does not return: {}", staying.join(", ")));
-        }
-    }
-    if args.data && current_revision.is_none() {
-        let reverted = tokio::select! {
-            reverted = stop_and_revert(&stack, &reverts, options) => reverted,
-            Ok(()) = tokio::signal::ctrl_c() => Ok(Outcome::Detached),
-        };
-        if !matches!(reverted, Ok(Outcome::Done)) {
-            notice::note(&format!("stack {stack} may be stopped; `rctl rollback --data {stack} {revision}` continues"));
-            return reverted;
         }
     }
     let reveal = (!args.quiet).then_some(args.reveal);
@@ -124,28 +110,4 @@ async fn refuse_service(client: &Client, name: &str) -> Result<(), Error> {
         )));
     }
     Ok(())
-}
-
-/// For controllers before 0.7.0. The whole stack stops first, so that no version of its code runs against the data of another.
-async fn stop_and_revert(
-    stack: &str,
-    reverts: &[wire::VolumeMove],
-    options: &ConnectOptions,
-) -> Result<Outcome, Error> {
-    let (containers, client) = roster_client::containers(options).await?;
-    let request =
-        wire::ListServicesRequest { filter: Some(lookup::by_stack(Some(stack.to_owned()))), containers: false };
-    let mut services: Vec<ServiceView> = all(roster_client::services(&client, request).await?.services)?;
-    services.retain(|view| view.one_off.is_none() && !view.removing);
-    roster_client::stop::in_order(containers, client, &services, None, |view| {
-        anstream::eprintln!("stopped {}", view.id)
-    })
-    .await?;
-    let mut volumes = roster_client::volumes(options).await?;
-    for planned in reverts {
-        if volume_revert::execute(&mut volumes, planned).await? == Outcome::Detached {
-            return Ok(Outcome::Detached);
-        }
-    }
-    Ok(Outcome::Done)
 }

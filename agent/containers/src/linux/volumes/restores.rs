@@ -17,7 +17,6 @@ use std::{
     os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::Arc,
-    time::UNIX_EPOCH,
 };
 
 use nix::{fcntl::OFlag, sys::statvfs::statvfs, unistd::syncfs};
@@ -171,22 +170,6 @@ impl Restores {
 
     pub fn discard(&self, part: &Replacement) -> Result<(), VolumeError> {
         self.with_lock(part, || self.remove_staging(part))
-    }
-
-    /// All steps at once, for a leader before 0.7.0.
-    pub fn replace_path(&self, path: &Path, is_file: bool, from: impl Read) -> Result<Option<String>, VolumeError> {
-        let resolved = self.inspect_path(path, is_file, false)?.resolved_path.into();
-        let number = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX);
-        let target = Target::HostPath { path: path.to_owned(), resolved, is_file };
-        let part = Replacement { target, label: format!("{:x}", rand::random::<u64>()), number, source: None };
-        self.stage(&part, None, from)?;
-        if let Some(pid) = self.writer(&part)? {
-            self.discard(&part)?;
-            let reason = format!("the container of process {pid} can write to it; stop that first");
-            return Err(VolumeError::Impossible { what: format!("restoring {}", path.display()), reason });
-        }
-        let kept = self.switch(&part, None)?;
-        self.discard(&part).map(|()| kept)
     }
 
     /// The thread of a cancelled request may still be working on the part.

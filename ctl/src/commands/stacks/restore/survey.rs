@@ -31,8 +31,6 @@ pub(super) struct Survey {
     pub(super) present: Vec<(wire::DataItem, Item)>,
     pub(super) volumes: Vec<VolumeView>,
     pub(super) nodes: Vec<Node>,
-    /// The cluster can restore in one step.
-    pub(super) supports_restores: bool,
     pub(super) mounts: Mounts,
     /// The nodes that see the user's checkout.
     with_checkout: BTreeSet<NodeId>,
@@ -60,7 +58,6 @@ impl Survey {
         let renaming = (*stack != manifest.stack).then(|| Renaming { from: manifest.stack.clone(), to: stack.clone() });
         let mut this = Self {
             stack: stack.clone(),
-            supports_restores: data.supports_restores,
             deployed,
             others,
             present,
@@ -208,6 +205,6 @@ fn load_project(stack: &StackName, args: &RestoreStack) -> Result<Option<Loaded>
     Ok(None)
 }
 
-pub(super) fn parse_nodes<'a>(names: impl IntoIterator<Item = &'a String>) -> BTreeSet<NodeId> {
+fn parse_nodes<'a>(names: impl IntoIterator<Item = &'a String>) -> BTreeSet<NodeId> {
     names.into_iter().filter_map(|name| name.parse().ok()).collect()
 }
