@@ -31,7 +31,7 @@ use roster_controller_raft::{Leadership, NO_LEADER};
 use roster_model::time::Timestamp;
 use roster_proto::{
     call,
-    methods::{Kind, is_unknown_method},
+    methods::Kind,
     retry::{Replay, RetryPolicy},
 };
 use roster_util::error::chain;
@@ -39,13 +39,13 @@ use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout, timeout_at},
 };
-use tonic::{Code, Status, body::Body};
+use tonic::{Status, body::Body};
 use tower::{Layer, Service, ServiceExt};
 
 pub use self::peers::{Peers, Unreachable};
 use crate::{
     cluster::Requester,
-    status::{retry_elsewhere, retry_safe, retry_same_id, unknown_method},
+    status::{retry_elsewhere, retry_safe, retry_same_id},
 };
 
 /// How long a call waits for a leader: one or two elections.
@@ -290,9 +290,8 @@ where
                 return Tried::Lost { again: RetryPolicy::Safely, status };
             }
         };
-        let path = request.uri().path().to_owned();
         match channel.oneshot(request).await {
-            Ok(response) => Tried::Answered(self.translate_refusal(&path, response)),
+            Ok(response) => Tried::Answered(self.translate_refusal(response)),
             Err(error) => {
                 self.forward.peers.failed(peer);
                 let again = RetryPolicy::of_transport(&error);
@@ -304,15 +303,12 @@ where
     }
 
     /// Returns the leader's response, unless it rejects this controller's own certificate, which means nothing to the
-    /// caller, or denies a method that its earlier release lacks.
-    fn translate_refusal(&self, path: &str, response: Response<Body>) -> Response<Body> {
+    /// caller.
+    fn translate_refusal(&self, response: Response<Body>) -> Response<Body> {
         if let Some(status) = Status::from_header_map(response.headers()) {
             self.forward.peers.refused(&status);
             if self.forward.peers.is_removed() {
                 return removed().into_http();
-            }
-            if status.code() == Code::PermissionDenied && is_unknown_method(&status) {
-                return unknown_method(path).into_http();
             }
         }
         response

@@ -128,7 +128,7 @@ impl Sources {
         self.registry_tags = &(&services_with_digest(loaded) - &with_digest) - &loaded.always_pulled;
         if purpose == Purpose::Apply {
             sent.upload(options).await?;
-            project.prepare_directories(&self.loaded.directory, &self.wanted(), client).await?;
+            project.prepare_directories(&self.wanted(), client).await?;
         }
         Ok(project)
     }

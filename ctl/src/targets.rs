@@ -261,7 +261,7 @@ async fn default_target(project: Option<Outline>, options: &ConnectOptions) -> R
         }
         listed => listed?,
     };
-    // A service or container of the same name would take precedence. Older controllers do not know the slash.
+    // A service or container of the same name would take precedence.
     let is_unique = list(lookup::by_service(name.as_str())).await.is_err_and(|status| status.code() == Code::NotFound);
     Ok(if is_unique { name.to_string() } else { format!("{name}/") })
 }

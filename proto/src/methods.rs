@@ -49,16 +49,6 @@ impl Method {
     }
 }
 
-/// Whether a controller has refused a call because its release lacks the method.
-pub fn is_unknown_method(status: &tonic::Status) -> bool {
-    match status.code() {
-        tonic::Code::Unimplemented => true,
-        // Releases before 0.7.0 deny such a call. Only their text, which can no longer change, tells it from other denials.
-        tonic::Code::PermissionDenied => status.message().contains(" may not call roster.v1."),
-        _ => false,
-    }
-}
-
 const fn row(name: &'static str, kind: Kind, callers: Callers, action: &'static str) -> Method {
     Method { name, kind, callers, action, takes_long: matches!(kind, Kind::Agents | Kind::Own) }
 }

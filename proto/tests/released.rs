@@ -8,6 +8,11 @@ mod records;
 /// The released items that served only programs older than 0.7.0. Their numbers and names are reserved.
 const REMOVED: &[&str] = &[
     "field roster.v1.ImportOrder.is_restored_anonymous = 955: bool",
+    "field roster.v1.PlanResponse.knows_probes = 400: bool",
+    "field roster.v1.PlanResponse.knows_proxy = 940: bool",
+    "field roster.v1.PlanResponse.knows_services = 600: bool",
+    "field roster.v1.PlanResponse.knows_snapshots = 780: bool",
+    "field roster.v1.PlanResponse.knows_stack_snapshots = 945: bool",
     "field roster.v1.ReplaceHostPath.is_file = 2: bool",
     "field roster.v1.ReplaceHostPath.path = 1: string",
     "field roster.v1.RestoreOptions.host_path = 4: optional string",

@@ -45,16 +45,7 @@ impl Api {
         })
         .await;
         let (plan, choices) = planned?;
-        Ok(wire::PlanResponse {
-            plan: Some(plan.into()),
-            choices: to_wire(choices),
-            knows_probes: true,
-            knows_services: true,
-            knows_snapshots: true,
-            knows_proxy: true,
-            knows_stack_snapshots: true,
-            protocol: *PROTOCOLS.end(),
-        })
+        Ok(wire::PlanResponse { plan: Some(plan.into()), choices: to_wire(choices), protocol: *PROTOCOLS.end() })
     }
 
     pub(super) async fn preview_of(

@@ -1,11 +1,10 @@
 //! Plans and applies a stack. Every command and the web page use [`Apply`], so that all have the same protections.
 
-mod compatibility;
 mod snapshots;
 
 use roster_model::{
     id::Version,
-    report::{ServiceAction, ServicePlan, StackPlan},
+    report::{ServiceAction, StackPlan},
 };
 use roster_proto::wire;
 
@@ -46,34 +45,12 @@ impl StackSource {
 pub async fn request_plan(client: &mut Client, source: &StackSource, prune: bool) -> Result<StackPlan, Error> {
     let (stack, earlier) = source.parts();
     let request = wire::PlanRequest { stack, prune, earlier, services: source.services(), ..Default::default() };
-    let response = match client.plan(request).await {
-        Ok(response) => response.into_inner(),
-        Err(status) => return Err(compatibility::explain_refusal(client, source, status).await),
-    };
-    compatibility::check(source, &response)?;
+    let response = client.plan(request).await?.into_inner();
     let mut plan: StackPlan = response.plan.unwrap_or_default().try_into()?;
     if matches!(source, StackSource::Services(..)) {
         plan.services.retain(|service| service.action != ServiceAction::NotInFile);
     }
-    if let StackSource::File(stack) = source {
-        protect_disabled_services(&mut plan, &stack.disabled_services, prune)?;
-    }
     Ok(plan)
-}
-
-/// While a controller runs an earlier release, the services of inactive profiles are planned as absent from the file.
-fn protect_disabled_services(plan: &mut StackPlan, disabled: &[String], prune: bool) -> Result<(), Error> {
-    let is_disabled = |service: &ServicePlan| disabled.iter().any(|name| name == service.service.name.as_str());
-    if let Some(pruned) = plan.services.iter().find(|service| prune && is_disabled(service)) {
-        let message = format!(
-            "a controller runs an earlier release, which would prune {} because its profile is not active: activate \
-             the profile, or upgrade the controllers first",
-            pruned.service
-        );
-        return Err(tonic::Status::failed_precondition(message).into());
-    }
-    plan.services.retain(|service| !is_disabled(service));
-    Ok(())
 }
 
 /// The plan of the stack after `PutService`.
@@ -185,21 +162,4 @@ async fn require_snapshots(
         message = format!("{message} {advice}");
     }
     Err(tonic::Status::new(status.code(), message).into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_earlier_controller_may_not_prune_a_disabled_service() {
-        let action = wire::service_plan::Action::Remove.into();
-        let services = vec![wire::ServicePlan { service: "shop/debug".into(), action, ..Default::default() }];
-        let mut plan =
-            StackPlan::try_from(wire::StackPlan { stack: "shop".into(), services, ..Default::default() }).unwrap();
-        assert!(protect_disabled_services(&mut plan, &["other".into()], true).is_ok());
-        assert!(protect_disabled_services(&mut plan, &["debug".into()], true).is_err());
-        protect_disabled_services(&mut plan, &["debug".into()], false).unwrap();
-        assert!(plan.services.is_empty());
-    }
 }

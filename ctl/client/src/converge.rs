@@ -6,7 +6,7 @@ use std::{
 };
 
 pub use roster_convergence::{
-    Convergence, DEFAULT_TIMEOUT, Deadline, Goal, ObservedState, blocking_tasks, conditions, is_blocked, is_paused,
+    Convergence, DEFAULT_TIMEOUT, Deadline, Goal, ObservedState, blocking_tasks, is_blocked, is_paused,
 };
 use roster_convergence::{Settling, awaits_confirmation};
 use roster_model::{id::Version, report::ServiceView, task::Task};

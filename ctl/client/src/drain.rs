@@ -38,7 +38,7 @@ pub async fn needed_move(
     let planned_move = match client.r#move(wire::MoveVolumeRequest { dry_run: true, ..request.clone() }).await {
         Ok(response) => response.into_inner(),
         // The drain reports the replica that stays.
-        Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented) => return Ok(None),
+        Err(status) if status.code() == Code::FailedPrecondition => return Ok(None),
         Err(status) => return Err(status.into()),
     };
     let is_on_drained_node = nodes.contains(&planned_move.from);

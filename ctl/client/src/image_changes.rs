@@ -35,7 +35,7 @@ fn parse_instruction(instruction: &str) -> Result<Vec<Change>, String> {
         }
         // The directory is sent as it is, because a relative one is resolved against the image's.
         "WORKDIR" => vec![Change::Workdir(rest.to_owned())],
-        // These instructions become changes that older agents understand too.
+        // Without variables, these instructions can be checked before they are sent.
         "ENV" | "LABEL" | "USER" | "EXPOSE" | "VOLUME" | "STOPSIGNAL" => {
             let settings = apply_change(Settings::default(), instruction).map_err(|problem| problem.to_string())?;
             if !settings.stop_signal.is_empty() && !is_signal(&settings.stop_signal) {

@@ -20,7 +20,7 @@ use roster_proto::{
     wire::{self, RegistryLogin},
 };
 use roster_util::task::blocking;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::{Client, Error, Notice, all};
 
@@ -116,13 +116,7 @@ async fn pin_except(
     if request.images.is_empty() {
         return Ok(());
     }
-    let mut resolved = match client.clone().resolve_images(request.clone()).await {
-        Ok(response) => response.into_inner(),
-        // A controller of an earlier release lacks the method, and may deny unknown ones with `PermissionDenied`. Each
-        // node then resolves the tags itself.
-        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => return Ok(()),
-        Err(status) => return Err(status.into()),
-    };
+    let mut resolved = client.clone().resolve_images(request.clone()).await?.into_inner();
     // The registry has refused anonymous access to these images, so a login that cannot be read is an error.
     for image in &resolved.refused {
         if let Some(credentials) = find_login(login.clone(), image.clone()).await.map_err(Error::Login)? {

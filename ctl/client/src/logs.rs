@@ -2,10 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use roster_proto::{
-    call,
-    wire::{self, log_batch::Run, logs_request::Attempts},
-};
+use roster_proto::wire::{self, log_batch::Run};
 use tonic::{Code, Status, Streaming};
 
 use crate::{Client, Containers, Error, reconnect::Reconnect};
@@ -26,7 +23,7 @@ pub struct LogReader {
 impl LogReader {
     pub async fn open(mut client: Client, request: wire::LogsRequest) -> Result<Self, Status> {
         let request = wire::LogsRequest { batches: true, ..request };
-        let stream = open_stream(&mut client, &request).await?;
+        let stream = client.logs(request.clone()).await?.into_inner();
         Ok(Self { client, request, stream, reconnect: Reconnect::default(), reported_gaps: BTreeSet::new() })
     }
 
@@ -36,7 +33,7 @@ impl LogReader {
             let mut failure = match self.stream.message().await {
                 Ok(Some(message)) => {
                     self.reconnect.renew();
-                    let mut batch = into_batch(message);
+                    let mut batch = message.batch.unwrap_or_default();
                     batch.runs.iter().for_each(|run| self.record_position(run));
                     batch.gaps.retain(|gap| self.reported_gaps.insert(gap.clone()));
                     return Ok(Some(batch));
@@ -46,8 +43,8 @@ impl LogReader {
             };
             self.stream = loop {
                 self.reconnect.broke(failure).await?;
-                match open_stream(&mut self.client, &self.request).await {
-                    Ok(stream) => break stream,
+                match self.client.logs(self.request.clone()).await {
+                    Ok(response) => break response.into_inner(),
                     // The target was removed in the meantime.
                     Err(status) if status.code() == Code::NotFound => return Ok(None),
                     Err(status) => failure = status,
@@ -96,25 +93,4 @@ pub async fn failed_requests(
     all.gaps.sort_unstable();
     all.warnings.sort_unstable();
     Ok(all)
-}
-
-async fn open_stream(client: &mut Client, request: &wire::LogsRequest) -> Result<Streaming<wire::LogLine>, Status> {
-    let response = client.logs(request.clone()).await?;
-    let has_pattern = request.query.as_ref().is_some_and(|query| query.pattern.is_some());
-    let is_filtered = request.attempts() != Attempts::All || has_pattern;
-    if is_filtered && !response.metadata().contains_key(call::LOG_HISTORY) {
-        let text = "the leader runs an earlier release, which can neither filter lines nor select attempts: upgrade it";
-        return Err(Status::failed_precondition(text));
-    }
-    Ok(response.into_inner())
-}
-
-/// An older controller sends single lines.
-fn into_batch(mut message: wire::LogLine) -> wire::LogBatch {
-    if let Some(batch) = message.batch.take() {
-        return batch;
-    }
-    let (task, name) = (std::mem::take(&mut message.task), std::mem::take(&mut message.name));
-    let run = Run { task, name, stack: String::new(), lines: vec![message] };
-    wire::LogBatch { runs: vec![run], ..Default::default() }
 }

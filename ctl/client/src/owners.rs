@@ -8,7 +8,7 @@ use roster_proto::wire::{
     ForeignObject, ListImagesRequest, StackOwner, StackOwnersRequest, StackOwnersResponse, StackVolumes,
     foreign_object::Kind,
 };
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::Client;
 
@@ -48,14 +48,12 @@ pub async fn warnings(
     if request == StackOwnersRequest::default() {
         return Ok(warnings);
     }
-    // A controller of an earlier release reads only these fields, and returns all stacks if they are empty.
-    let selects_stacks = [&request.targets, &request.services, &request.volumes].iter().any(|names| !names.is_empty());
     let StackOwnersResponse { stacks, mut foreign_objects, is_viewer } = list(client, request).await?;
     // A viewer needs no warning, because the controller refuses the change anyway.
     if is_viewer {
         return Ok(warnings);
     }
-    for StackOwner { stack, user, is_foreign, project: earlier } in stacks.into_iter().filter(|_| selects_stacks) {
+    for StackOwner { stack, user, is_foreign, project: earlier } in stacks {
         let warning = match (earlier, project) {
             _ if is_foreign => format!("stack {stack} was last applied by {user}, and never by you"),
             (Some(earlier), Some(project)) if earlier != project => {
@@ -113,12 +111,5 @@ pub fn are_several<'a>(users: impl IntoIterator<Item = &'a String>) -> bool {
 }
 
 async fn list(client: &Client, request: StackOwnersRequest) -> Result<StackOwnersResponse, Status> {
-    match client.clone().stack_owners(request).await {
-        Ok(response) => Ok(response.into_inner()),
-        // A controller of an earlier release lacks the method, and may deny unknown ones with `PermissionDenied`.
-        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
-            Ok(StackOwnersResponse::default())
-        }
-        Err(status) => Err(status),
-    }
+    Ok(client.clone().stack_owners(request).await?.into_inner())
 }

@@ -26,7 +26,7 @@ use http_body::Frame;
 use roster_model::time::Timestamp;
 use roster_proto::{
     call,
-    methods::{Kind, Method, is_unknown_method},
+    methods::{Kind, Method},
     retry::{Replay, RetryPolicy},
 };
 use roster_util::error::chain;
@@ -117,12 +117,10 @@ impl Transport {
     }
 }
 
-/// The error for a call that the controller's release lacks. Its own error names no cause, or blames the caller's role.
+/// The error for a call that the controller's release lacks. Its own error names no cause.
 fn missing_method(path: &str, headers: &HeaderMap) -> Option<Status> {
-    let status = Status::from_header_map(headers).filter(is_unknown_method)?;
-    if status.code() == Code::Unimplemented && !status.message().is_empty() {
-        return None;
-    }
+    Status::from_header_map(headers)
+        .filter(|status| status.code() == Code::Unimplemented && status.message().is_empty())?;
     let action = Method::of(path)?.action;
     Some(Status::unimplemented(format!("the controllers run a release that cannot {action}: upgrade them first")))
 }

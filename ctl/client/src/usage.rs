@@ -34,12 +34,9 @@ async fn collect(containers: &mut Containers, request: UsageHistoryRequest) -> R
     Ok(all)
 }
 
-/// Custom metrics and autoscaling loads. Controllers before 0.6.0 have none.
+/// Custom metrics and autoscaling loads.
 pub async fn metrics(mut containers: Containers, request: MetricsRequest) -> Result<Vec<ServiceMetrics>, Status> {
-    let mut stream = match containers.metrics(request).await {
-        Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(Vec::new()),
-        response => response?.into_inner(),
-    };
+    let mut stream = containers.metrics(request).await?.into_inner();
     let mut all = Vec::new();
     while let Some(service) = stream.message().await? {
         all.push(service);

@@ -101,9 +101,6 @@ impl From<tonic::Status> for Error {
 impl From<roster_project_files::Error> for Error {
     fn from(error: roster_project_files::Error) -> Self {
         match error {
-            roster_project_files::Error::Node(status) if status.code() == tonic::Code::Unimplemented => Error::Refused(
-                "the controllers or its node run an earlier release: upgrade them, or use `rctl cp`".to_owned(),
-            ),
             roster_project_files::Error::Node(status) => status.into(),
             error => Error::Refused(error.to_string()),
         }

@@ -8,7 +8,7 @@ use roster_proto::wire::{self, begin_fault_request::Fault as FaultKind};
 
 use crate::error::Error;
 
-/// The request for `slow`, or without `slowness` for `cut`, in a form that earlier controllers know if there is one.
+/// The request for `slow`, or without `slowness` for `cut`.
 pub fn network_fault(side: String, other: Option<String>, slowness: Option<Slowness>) -> Result<FaultKind, Error> {
     let has_label = other.iter().chain([&side]).any(|side| side.contains('='));
     Ok(match (other, slowness) {
@@ -23,35 +23,12 @@ pub fn network_fault(side: String, other: Option<String>, slowness: Option<Slown
     })
 }
 
-/// Whether all controllers support links, and drains that expire.
-pub async fn supports_links(faults: &mut Faults) -> Result<bool, Error> {
-    match faults.list(wire::ListFaultsRequest {}).await {
-        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(false),
-        response => Ok(response?.into_inner().supports_links),
-    }
-}
-
-pub async fn require_links(faults: &mut Faults) -> Result<(), Error> {
-    let text = "a controller runs a release that does not support links between nodes: upgrade all controllers first";
-    if supports_links(faults).await? { Ok(()) } else { Err(Error::Refused(text.to_owned())) }
-}
-
 /// Injects a fault and returns it with its expiry time. It may not have taken effect yet.
 pub async fn begin(faults: &mut Faults, wanted: FaultKind, lasts: Duration, long: bool) -> Result<Fault, Error> {
     let lasts = u64::try_from(lasts.as_micros()).unwrap_or(u64::MAX);
     let request = wire::BeginFaultRequest { fault: Some(wanted), lasts, long };
-    let fault = faults.begin(request).await.map_err(explained)?.into_inner().fault;
+    let fault = faults.begin(request).await?.into_inner().fault;
     Ok(fault
         .ok_or_else(|| Error::Refused("the controller's response does not contain the fault".to_owned()))?
         .try_into()?)
-}
-
-/// Explains the error from a controller of an earlier release, which lacks the service.
-pub fn explained(status: tonic::Status) -> Error {
-    match status.code() {
-        tonic::Code::Unimplemented => Error::Refused(
-            "the controllers run a release that does not support fault injection: upgrade them first".to_owned(),
-        ),
-        _ => status.into(),
-    }
 }

@@ -13,9 +13,8 @@ use roster_proto::wire::{
     RegistryLogin, files_client::FilesClient, inventory_client::InventoryClient, library_client::LibraryClient,
 };
 use tokio::sync::{Mutex, mpsc};
-use tonic::Code;
 
-use crate::{error::Result, image::Images, inventory::Inventory, sessions::Sessions};
+use crate::{image::Images, inventory::Inventory, sessions::Sessions};
 
 /// Builds an image, and returns its ID or the error message.
 pub type Builder = fn(Transport, Build) -> BoxFuture<'static, std::result::Result<String, String>>;
@@ -113,15 +112,6 @@ impl Api {
 
     pub(crate) fn files(&self) -> FilesClient<Transport> {
         roster_client::files_over(self.transport.clone())
-    }
-}
-
-/// The response of a call that only adds a detail. `None` from a controller of an earlier release, which refuses a method
-/// that it does not know.
-pub(crate) fn if_supported<T>(response: std::result::Result<tonic::Response<T>, tonic::Status>) -> Result<Option<T>> {
-    match response {
-        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => Ok(None),
-        response => Ok(Some(response?.into_inner())),
     }
 }
 

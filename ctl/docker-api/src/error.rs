@@ -56,10 +56,7 @@ impl From<tonic::Status> for Error {
             Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
             Code::AlreadyExists | Code::FailedPrecondition | Code::Aborted => StatusCode::CONFLICT,
             Code::PermissionDenied | Code::Unauthenticated => StatusCode::FORBIDDEN,
-            Code::Unavailable | Code::DeadlineExceeded => StatusCode::SERVICE_UNAVAILABLE,
-            Code::Unimplemented => {
-                return Self::unavailable("the controllers run an earlier release: upgrade them first");
-            }
+            Code::Unavailable | Code::DeadlineExceeded | Code::Unimplemented => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self::new(code, status.message())

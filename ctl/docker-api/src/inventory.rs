@@ -49,7 +49,7 @@ pub(crate) struct Snapshot {
 pub(crate) struct Service {
     pub(crate) view: Arc<ServiceView>,
     pub(crate) tasks: OrdMap<TaskId, Arc<Run>>,
-    /// By spec version. Controllers of earlier releases send none.
+    /// By spec version.
     pub(crate) earlier_specs: OrdMap<Version, Arc<EarlierSpec>>,
 }
 

@@ -47,8 +47,6 @@ pub struct Nodes {
     /// The nodes that see this very checkout.
     pub with_checkout: BTreeSet<String>,
     pub(crate) is_any_silent: bool,
-    /// An earlier release would import a seed next to the directory that containers see.
-    pub(crate) can_seed: bool,
 }
 
 impl Cluster {
@@ -105,7 +103,7 @@ impl Cluster {
     }
 }
 
-/// `None` for a viewer, who may plan but not query the nodes, and for an earlier release, which has only bind mounts.
+/// `None` for a viewer, who may plan but not query the nodes.
 pub async fn locate(
     mut volumes: Volumes,
     request: wire::LocateFilesRequest,
@@ -116,7 +114,7 @@ pub async fn locate(
             Ok(found) if (found.responded.is_empty() || !found.silent.is_empty()) && attempts < LOCATE_ATTEMPTS => {
                 attempts += 1
             }
-            Err(status) if matches!(status.code(), Code::PermissionDenied | Code::Unimplemented) => return Ok(None),
+            Err(status) if status.code() == Code::PermissionDenied => return Ok(None),
             found => return Ok(Some(found?)),
         }
     }
@@ -138,12 +136,9 @@ impl Nodes {
             }
         }
         let (local, key) = (identity::read(checkout, false), checkout.display().to_string());
-        let sees_checkout = |node: &&String| match found.identities.get(*node) {
-            Some(known) => {
-                local.as_ref().zip(known.paths.get(&key)).is_some_and(|(local, other)| identity::is_same(local, other))
-            }
-            // An earlier release only tells that it has the path.
-            None => found.with_files.get(&key).is_some_and(|list| list.nodes.contains(node)),
+        let sees_checkout = |node: &&String| {
+            let remote = found.identities.get(*node).and_then(|known| known.paths.get(&key));
+            local.as_ref().zip(remote).is_some_and(|(local, remote)| identity::is_same(local, remote))
         };
         let with_checkout = found.responded.iter().filter(sees_checkout).cloned().collect_set();
         let names = |list: wire::locate_files_response::Nodes| list.nodes.into_iter().collect_set();
@@ -153,7 +148,6 @@ impl Nodes {
             eligible: found.eligible.into_iter().map(|(service, list)| (service, names(list))).collect_map(),
             with_checkout,
             is_any_silent: !found.silent.is_empty(),
-            can_seed: found.identities.len() == found.responded.len(),
         })
     }
 

@@ -89,7 +89,7 @@ impl Selection {
 
     /// Copies the containers' versions that applies have replaced into the project. Returns their number.
     pub async fn fetch_replaced(&self, project: &Path, remote: &Remote<'_>, is_dry_run: bool) -> Result<usize, Error> {
-        let mut versions = remote.replaced().await?.unwrap_or_default();
+        let mut versions = remote.replaced().await?;
         versions.retain(|version, _| self.contains(split_time(version).1) && !is_in_repository(version));
         for version in versions.keys() {
             let (time, name) = split_time(version);

@@ -287,12 +287,7 @@ impl ProjectFiles {
     }
 
     /// Makes the stored directories ready for the apply of `wanted`.
-    pub async fn prepare_directories(
-        &self,
-        project: &Path,
-        wanted: &StackSource,
-        client: &mut Client,
-    ) -> Result<(), Error> {
+    pub async fn prepare_directories(&self, wanted: &StackSource, client: &mut Client) -> Result<(), Error> {
         let Some(nodes) = &self.nodes else { return Ok(()) };
         if !self.seeds.is_empty() {
             let plan = request_plan(client, wanted, false).await?;
@@ -301,7 +296,7 @@ impl ProjectFiles {
             }
         }
         for update in &self.updates {
-            update.prepare_merge(project, nodes).await?;
+            update.prepare_merge(nodes).await?;
             let source = update.mount().source();
             LeftOut::new(source, &update.ignored).mark_reported(source);
         }

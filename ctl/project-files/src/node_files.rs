@@ -54,7 +54,7 @@ impl NodeFiles {
         self.remote(Location::HostPath(path.display().to_string()), node)
     }
 
-    /// `None` if no node can list the image, for example because they run an earlier release.
+    /// `None` if no node can list the image.
     pub(crate) async fn list_image(&self, id: &str) -> Option<Listing> {
         optional(self.remote(Location::Image(id.to_owned()), "").list()).await.ok()
     }

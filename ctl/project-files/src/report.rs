@@ -123,12 +123,9 @@ fn warn_of_replaced(update: &Update, stack: &StackName) {
         ..=MAX_LISTED => arguments(replaced.iter().map(|path| local_path(mount, path))),
         _ => arguments([local_path(mount, Path::new(""))]),
     };
-    let advice = match update.previews.values().all(|preview| preview.keeps_replaced || preview.replaced.is_empty()) {
-        true => format!("The node keeps that version: `rctl fetch --replaced {paths}` copies it"),
-        false => "Its node runs an earlier release, so the apply first copies that version".to_owned(),
-    };
     notice::warn(&format!(
-        "{stack}: this checkout replaces what a container wrote to {}. {advice} to {REPLACED_DIRECTORY}",
+        "{stack}: this checkout replaces what a container wrote to {}. The node keeps that version: \
+         `rctl fetch --replaced {paths}` copies it to {REPLACED_DIRECTORY}",
         names(replaced.iter().map(|path| mount.shown(path)))
     ));
 }

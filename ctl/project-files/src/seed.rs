@@ -51,7 +51,7 @@ pub(crate) async fn is_wanted(
     if Files::find(mount.source(), &BTreeSet::new()).is_ok() {
         remedy = format!("With `:ro` on its mounts, every apply sends them; {remedy}");
     }
-    if is_global || !cluster.nodes.as_ref().is_some_and(|nodes| nodes.can_seed) {
+    if is_global || cluster.nodes.is_none() {
         notice::warn(&format!("{start}, so they are not sent. {remedy}"));
         return Ok(false);
     }

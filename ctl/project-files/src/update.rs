@@ -2,24 +2,18 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ffi::OsStr,
-    os::unix::ffi::{OsStrExt, OsStringExt},
     path::{Path, PathBuf},
 };
 
-use jiff::Timestamp;
 use roster_compose::{SentMount, has_content};
 use roster_ctl_common::{error::Error, git::WorkTree, notice, text::clean};
 use roster_model::spec::{Mount, StackSpec, sent_files::VolumeFiles};
 use roster_project_files::{
-    Error as FilesError,
-    fetch::save_replaced,
     layer::{Files, Layer},
-    listing::{self, Listing, content_digest, join, time_name},
+    listing::{self, Listing, content_digest},
     merge::{Action, Actions},
     preview::{Checkout, Preview},
 };
-use roster_proto::wire;
 use tonic::Code;
 
 use crate::{
@@ -31,9 +25,6 @@ use crate::{
     node_files::{NodeFiles, has_code, optional},
     sent_files::{Image, SentFiles},
 };
-
-/// Keeps a request far below the limit for gRPC messages.
-const FILES_PER_CHECK: usize = 2000;
 
 /// One source, with its mounts in the services that are applied.
 #[derive(Debug, Default)]
@@ -226,10 +217,7 @@ impl Packer<'_> {
                 let (ignored, untracked, is_emptied) = (&ignored, untracked.as_ref(), update.is_emptied);
                 Preview::new(&Checkout { listing, ignored, untracked, is_emptied, fetched, repository }, &remote).await
             };
-            let preview = match if is_needed { preview.await } else { optional(preview).await } {
-                Err(error) if is_needed && has_code(&error, &[Code::Unimplemented]) => self.check(mount, layer).await,
-                preview => preview,
-            };
+            let preview = if is_needed { preview.await } else { optional(preview).await };
             match preview {
                 Ok(preview) => _ = update.previews.insert(node.clone(), preview),
                 // No container has started yet, or the user is a viewer, who cannot apply the plan.
@@ -244,23 +232,6 @@ impl Packer<'_> {
             }
         }
         Ok(())
-    }
-
-    /// An earlier release can only report the conflicts.
-    async fn check(&self, mount: &StoredMount, layer: &Layer) -> Result<Preview, FilesError> {
-        let (subpath, mut preview) = (mount.subpath(), Preview::default());
-        let files = Vec::from_iter(layer.listing.iter().map(|(path, entry)| wire::check_files_request::File {
-            path: join(&subpath, path).into_os_string().into_vec().into(),
-            fingerprint: entry.fingerprint.clone(),
-        }));
-        for files in files.chunks(FILES_PER_CHECK) {
-            let request = wire::CheckFilesRequest { volume: mount.volume.to_string(), files: files.to_vec() };
-            for path in self.nodes.0.clone().check_files(request).await?.into_inner().paths {
-                let inner = Path::new(OsStr::from_bytes(&path)).strip_prefix(&subpath).ok();
-                preview.actions.extend(inner.map(|path| (path.to_owned(), Action::Conflict)));
-            }
-        }
-        Ok(preview)
     }
 }
 
@@ -288,14 +259,10 @@ impl Update {
     }
 
     /// Tells the nodes what the coming merge may delete and replace, and remembers the versions that it applies.
-    pub(crate) async fn prepare_merge(&self, project: &Path, nodes: &NodeFiles) -> Result<(), Error> {
+    pub(crate) async fn prepare_merge(&self, nodes: &NodeFiles) -> Result<(), Error> {
         let mount = self.mount();
         for (node, preview) in self.previews.iter().filter(|_| self.is_changed) {
             let remote = nodes.stored(mount, node);
-            let saved = join(&time_name(Timestamp::now()), &mount.in_project());
-            for path in preview.replaced.iter().filter(|_| !preview.keeps_replaced) {
-                save_replaced(&remote, path, project, &join(&saved, path)).await?;
-            }
             preview.prepare(&remote).await?;
             if preview.applied.is_empty() {
                 continue;

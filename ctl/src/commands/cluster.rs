@@ -134,16 +134,7 @@ async fn set(settings: Vec<Setting>, transport: &Transport) -> Result<Outcome, E
             Setting::OverlayPort(port) => wanted.overlay_port = port.into(),
             Setting::OverlayEncryption(encrypt) => wanted.overlay_encryption = Some(encrypt),
             Setting::Rebalance(rebalance) => wanted.rebalance = Some(rebalance),
-            // An older controller would ignore the field.
-            Setting::SubnetPool(_) if wanted.subnet_pool.is_none() => {
-                let text = "the controllers do not know the setting subnet-pool yet: run `rctl cluster upgrade` first";
-                return Err(Error::Refused(text.to_owned()));
-            }
             Setting::SubnetPool(pool) => wanted.subnet_pool = Some(pool.to_string()),
-            Setting::AcmeDirectory(_) | Setting::TrustedProxies(_) if wanted.acme_directory.is_none() => {
-                let text = "the controllers do not know acme-directory and trusted-proxies yet: run `rctl cluster upgrade` first";
-                return Err(Error::Refused(text.to_owned()));
-            }
             Setting::AcmeDirectory(url) => wanted.acme_directory = Some(url),
             Setting::TrustedProxies(subnets) => wanted.trusted_proxies = Some(subnets),
         }

@@ -43,7 +43,6 @@ impl From<tonic::Status> for Error {
             Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => StatusCode::BAD_REQUEST,
             Code::Aborted => StatusCode::CONFLICT,
             Code::PermissionDenied | Code::Unauthenticated => StatusCode::FORBIDDEN,
-            Code::Unimplemented => return Self::internal("the controllers run an earlier release: upgrade them first"),
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
         Self(code, status.message().to_owned())

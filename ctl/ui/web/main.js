@@ -54,8 +54,6 @@ function view(name) {
 
 const MENU = ["Overview", "Stacks", "Services", "Nodes", "Events", "Volumes", "Networks", "Images", "Faults", "Experiments"];
 
-/** The paths of earlier releases, which may be bookmarked. */
-const FORMER_NAMES = new Map([["hosts", "nodes"], ["timeline", "events"]]);
 const SEARCH_DELAY_MS = 300;
 
 /** @param {string} name @param {string[]} path */
@@ -107,8 +105,7 @@ function identity() {
 }
 
 function page() {
-  const [first = "overview", ...path] = location.hash.split("/").slice(1).filter(Boolean);
-  const name = FORMER_NAMES.get(first) ?? first;
+  const [name = "overview", ...path] = location.hash.split("/").slice(1).filter(Boolean);
   const section = name === "replicas" ? "services" : name;
   const link = (/** @type {string} */ title) =>
     html`<a href="#/${title.toLowerCase()}" aria-current=${title.toLowerCase() === section ? "page" : nothing}>${title}</a>`;

@@ -22,7 +22,7 @@ export const state = {
   access: "view",
   /** The cluster's ID; empty for a standalone controller. */
   cluster: "",
-  /** The user, as `ROLE/NAME`; empty with a controller of an earlier release. */
+  /** The user, as `ROLE/NAME`. */
   caller: "",
   /** @type {Session} */
   session: { write: false, experiments: null, context: null, cluster_name: null },

@@ -30,7 +30,7 @@ pub struct ClusterView {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub brake: Option<BrakeView>,
     pub authorities: Vec<String>,
-    /// Absent if there is a leader, or the controller runs an older release.
+    /// Absent if there is a leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leaderless_since: Option<String>,
     /// During a CA rotation, the certificate holders that have not renewed yet.
@@ -117,7 +117,6 @@ pub struct SettingsView {
     pub overlay_encryption: bool,
     pub rebalance: bool,
     pub subnet_pool: String,
-    /// `None`: the controllers are too old to have this setting and the next.
     pub acme_directory: Option<String>,
     pub trusted_proxies: Vec<String>,
 }

@@ -89,7 +89,6 @@ impl NodeView {
         }
     }
 
-    /// `connection` is `None` if the controller runs an older release.
     pub fn with_connection(node: &Node, load: Load, connection: Option<&wire::NodeConnection>) -> Self {
         let certificate_expires = certificate_expiry(connection).map(moment);
         Self { problem: problem(node, connection), certificate_expires, ..Self::new(node, load) }

@@ -9,7 +9,7 @@ use super::{ObservedState, stall::Stall};
 
 /// The default timeout counts from the last progress of a download or of the replicas.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
-/// A start extends the default timeout by at most this much, because agents before 0.6.0 do not end every start.
+/// A start extends the default timeout by at most this much, so that the wait always ends.
 const MAX_START_WAIT: Duration = Duration::from_secs(3600);
 
 #[derive(Debug)]

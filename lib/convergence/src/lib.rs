@@ -1,7 +1,6 @@
 //! Decides whether the cluster has reached what was applied, and when a client stops waiting for that. Pure: the caller
 //! supplies the controller's views and the time.
 
-pub mod conditions;
 mod deadline;
 mod settling;
 mod stall;

@@ -1,7 +1,6 @@
 //! Decides when the replicas have run long enough to count as working, from the views of the services and their tasks.
 //!
-//! The controller says how long that takes. The client times replicas without a probe itself, for `--settle` and for
-//! controllers before 0.5.0, which send no conditions.
+//! The controller says how long that takes. The client times replicas without a probe itself only for `--settle`.
 
 use std::{
     collections::BTreeMap,
@@ -37,11 +36,12 @@ impl Settling {
         let previous = std::mem::take(&mut self.running_since);
         let longest_wait = services.iter().map(|view| controller_wait(view, settle)).max().unwrap_or_default();
         let mut end = now.0 + longest_wait;
-        for task in tasks.iter().filter(|task| is_timed_by_client(task, settle)) {
+        let Some(settle) = settle else { return end };
+        for task in tasks.iter().filter(|task| task.is_up() && !task.status.is_confirmed()) {
             let Some(view) = services.iter().find(|view| view.id == task.service) else { continue };
             let started = previous.get(&task.id).copied().unwrap_or_else(|| estimate_start(view, task, since, now));
             self.running_since.insert(task.id.clone(), started);
-            end = end.max(started + settle.unwrap_or(view.spec.update.monitor));
+            end = end.max(started + settle);
         }
         end
     }
@@ -56,11 +56,6 @@ fn controller_wait(view: &ServiceView, settle: Option<Duration>) -> Duration {
     } else {
         Duration::ZERO
     }
-}
-
-fn is_timed_by_client(task: &Task, settle: Option<Duration>) -> bool {
-    let replaces_controller_time = settle.is_some() || task.status.condition.is_none();
-    replaces_controller_time && task.is_up() && !task.status.is_confirmed()
 }
 
 /// Whether the update has reached every replica, but could still be rolled back. `--settle` does not shorten this.

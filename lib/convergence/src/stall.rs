@@ -9,8 +9,6 @@ use super::ObservedState;
 
 /// A problem must last this long, because one such as a lack of capacity may end when another stack has stopped.
 const GRACE: Duration = Duration::from_secs(5);
-/// Controllers before 0.7.0 report only the problem, also while a replica's restarts may still help.
-const GRACE_WITHOUT_VERDICT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Default)]
 pub(crate) struct Stall {
@@ -30,16 +28,7 @@ impl Stall {
             return false;
         }
         let idle_time = now.duration_since(*self.idle_since.get_or_insert(now));
-        failing.iter().all(|view| is_failure_final(observed, view, idle_time))
-    }
-}
-
-/// Whether a failing service is no longer expected to recover, after nothing has been starting for `idle_time`.
-fn is_failure_final(observed: &ObservedState, view: &ServiceView, idle_time: Duration) -> bool {
-    match view.assessment.has_failed {
-        Some(has_failed) => has_failed && idle_time >= GRACE,
-        None if latest_tasks(observed, view).all(|task| task.attempt == 0) => idle_time >= GRACE,
-        None => idle_time >= GRACE_WITHOUT_VERDICT,
+        idle_time >= GRACE && failing.iter().all(|view| view.assessment.has_failed == Some(true))
     }
 }
 

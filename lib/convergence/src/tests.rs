@@ -140,13 +140,15 @@ fn settles(since: Version, settle: Option<Duration>, alter: impl Fn(&mut Service
     Settling::default().over(&[service], &[replica], since, settle, (here, NOW)) - here
 }
 
+const SETTLE: Option<Duration> = Some(Duration::from_secs(5));
+
 #[test]
-fn a_replica_without_a_healthcheck_must_run_for_its_monitor() {
-    let monitor = Duration::from_secs(5);
-    assert_eq!(settles(Version(4), None, |_, _| {}), monitor);
+fn a_replica_without_a_healthcheck_must_run_for_the_controllers_time_or_for_settle() {
+    const LEFT: Duration = Duration::from_secs(3);
+    assert_eq!(settles(Version(4), None, |view, _| view.assessment.stable_in = LEFT), LEFT);
+    assert_eq!(settles(Version(4), None, |_, _| {}), Duration::ZERO);
     assert_eq!(settles(Version(4), Some(Duration::from_secs(1)), |_, _| {}), Duration::from_secs(1));
-    assert_eq!(settles(Version(4), None, |view, _| view.spec.update.monitor = Duration::ZERO), Duration::ZERO);
-    assert_eq!(settles(Version(4), None, |_, task| task.status.health = Health::Healthy), Duration::ZERO);
+    assert_eq!(settles(Version(4), SETTLE, |_, task| task.status.health = Health::Healthy), Duration::ZERO);
 }
 
 #[test]
@@ -154,10 +156,10 @@ fn uptime_from_before_an_unchanged_apply_counts() {
     let age = |seconds: u64| {
         move |_: &mut ServiceView, task: &mut Task| task.status.started = Some(Timestamp(NOW.0 - seconds * 1_000_000))
     };
-    assert_eq!(settles(Version(9), None, age(60)), Duration::ZERO);
-    assert_eq!(settles(Version(9), None, age(2)), Duration::from_secs(3));
+    assert_eq!(settles(Version(9), SETTLE, age(60)), Duration::ZERO);
+    assert_eq!(settles(Version(9), SETTLE, age(2)), Duration::from_secs(3));
     // For a task that this change created, a host clock that is behind does not shorten the wait.
-    assert_eq!(settles(Version(4), None, age(60)), Duration::from_secs(5));
+    assert_eq!(settles(Version(4), SETTLE, age(60)), Duration::from_secs(5));
 }
 
 #[test]
@@ -165,11 +167,11 @@ fn a_replacement_has_its_own_time() {
     let service = [view("hello/web", 1, 0)];
     let (mut settling, here) = (Settling::default(), Instant::now());
     let mut replica = task("hello/web", 1, TaskState::Running, None);
-    let first = settling.over(&service, &[replica.clone()], Version(4), None, (here, NOW));
+    let first = settling.over(&service, &[replica.clone()], Version(4), SETTLE, (here, NOW));
     let later = here + Duration::from_secs(3);
-    assert_eq!(settling.over(&service, &[replica.clone()], Version(4), None, (later, NOW)), first);
+    assert_eq!(settling.over(&service, &[replica.clone()], Version(4), SETTLE, (later, NOW)), first);
     replica.id = "next".parse().unwrap();
-    assert_eq!(settling.over(&service, &[replica], Version(4), None, (later, NOW)), first + Duration::from_secs(3));
+    assert_eq!(settling.over(&service, &[replica], Version(4), SETTLE, (later, NOW)), first + Duration::from_secs(3));
 }
 
 #[test]
@@ -242,11 +244,6 @@ fn a_stack_stalls_only_on_the_verdict_of_the_controller_after_the_rest_is_up() {
     assert_eq!(stalls_at(60, |_| Some(true), false), Some(65), "it may be waiting for its database");
     assert_eq!(stalls_at(0, |_| Some(false), false), None);
     assert_eq!(stalls_at(0, |_| Some(true), true), None);
-}
-
-#[test]
-fn a_stack_stalls_later_with_a_controller_that_gives_no_verdict() {
-    assert_eq!(stalls_at(0, |_| None, false), Some(21));
 }
 
 #[test]

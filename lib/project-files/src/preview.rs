@@ -39,8 +39,6 @@ pub struct Preview {
     pub leftovers: BTreeMap<PathBuf, Option<Entry>>,
     /// Files whose version from a container is replaced.
     pub replaced: BTreeSet<PathBuf>,
-    /// The node keeps the replaced versions, unless it runs an earlier release.
-    pub keeps_replaced: bool,
     /// For [`Fetched::mark_applied`].
     pub applied: AppliedVersions,
     /// The image that each service last merged.
@@ -138,7 +136,6 @@ impl Preview {
             return Ok(());
         }
         let kept_versions = remote.replaced().await?;
-        self.keeps_replaced = kept_versions.is_some();
         for (path, record, local) in differing {
             if checkout.fetched.has_seen(path, &record.entry, local) {
                 self.applied.insert(path.clone(), (record.entry.clone(), None));
@@ -149,7 +146,7 @@ impl Preview {
             self.successors.insert(path.clone(), local.clone());
             self.replaced.insert(path.clone());
         }
-        self.expired = committed_versions(checkout, kept_versions.unwrap_or_default())?;
+        self.expired = committed_versions(checkout, kept_versions)?;
         Ok(())
     }
 

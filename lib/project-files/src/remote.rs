@@ -10,7 +10,7 @@ use std::{
 
 use futures::{TryStreamExt, stream::LocalBoxStream};
 use roster_proto::wire::{ProjectFile, ProjectFilesRequest, ProjectFilesResponse, project_files_request::Operation};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::{
     error::Error,
@@ -81,23 +81,14 @@ impl Remote<'_> {
         Ok(!has_conflicts && !merged_images.is_empty() && merged_images.values().all(|other| other == image))
     }
 
-    /// `None` if the node runs an earlier release, which does not know the operation.
-    async fn list_if_supported(&self, operation: Operation) -> Result<Option<Listing>, Error> {
-        match self.collect(operation, Vec::new()).await {
-            Err(Error::Node(status)) if status.code() == Code::InvalidArgument => Ok(None),
-            response => Ok(Some(decode_all(response?.files)?)),
-        }
-    }
-
-    /// The merged files that a container has deleted, if the node can tell.
+    /// The merged files that a container has deleted.
     pub async fn deleted(&self) -> Result<Listing, Error> {
-        Ok(self.list_if_supported(Operation::Deleted).await?.unwrap_or_default())
+        Ok(decode_all(self.collect(Operation::Deleted, Vec::new()).await?.files)?)
     }
 
-    /// The containers' versions that merges have replaced: see [`crate::listing::split_time`]. `None` if the node does
-    /// not keep them.
-    pub async fn replaced(&self) -> Result<Option<Listing>, Error> {
-        self.list_if_supported(Operation::Replaced).await
+    /// The containers' versions that merges have replaced: see [`crate::listing::split_time`].
+    pub async fn replaced(&self) -> Result<Listing, Error> {
+        Ok(decode_all(self.collect(Operation::Replaced, Vec::new()).await?.files)?)
     }
 
     /// The versions that the merge at this time has replaced.

@@ -94,7 +94,7 @@ impl Volume {
     fn replaced(&self) -> String {
         let (remote, target) = (self.remote(""), directory());
         let mut words = Vec::new();
-        for version in complete(remote.replaced()).unwrap().keys() {
+        for version in complete(remote.replaced()).keys() {
             let (time, path) = split_time(version);
             complete(save_replaced(&remote.replaced_at(time).unwrap(), path, target.path(), version));
             let text = fs::read_to_string(target.path().join(REPLACED_DIRECTORY).join(version)).unwrap();

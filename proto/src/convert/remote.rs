@@ -19,7 +19,7 @@ use crate::wire;
 fn standing_to_wire(standing: Standing) -> wire::remote::Standing {
     match standing {
         Standing::Hidden => wire::remote::Standing::Hidden,
-        // Agents of earlier releases know no value for it.
+        // `NotReady` has no value of its own: the field `not_ready` tells it apart.
         Standing::Starting | Standing::NotReady => wire::remote::Standing::Starting,
         Standing::Silent => wire::remote::Standing::Silent,
         Standing::Ready => wire::remote::Standing::Ready,

@@ -342,7 +342,7 @@ impl From<Mount> for wire::Mount {
                 target: path_text(target),
                 read_only,
                 create_source: false,
-                // Earlier clients require a valid value.
+                // Clients may require a valid value.
                 propagation: Propagation::default().as_str().to_owned(),
                 sent: true,
             }),

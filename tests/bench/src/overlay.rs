@@ -14,7 +14,7 @@ use std::{
 use nix::sys::socket::{
     AddressFamily, SockFlag, SockType, SockaddrStorage, connect, setsockopt, socket, sockopt::TcpCongestion,
 };
-use roster_model::{feature::Feature, node::NodeDescription};
+use roster_model::node::NodeDescription;
 use roster_tests::{
     drive::{Rctl, is_running, pid},
     lab::{Daemon, Host, cluster::TestCluster},
@@ -310,15 +310,10 @@ fn follow(cluster: &TestCluster, host: &Host, spec: &str) -> Result<f64, String>
     Ok((after.0 - before.0) / (after.1 - before.1) * 1000.0)
 }
 
+/// The host reports no IPv6, so it is not probed for reachability.
 fn description(number: usize) -> NodeDescription {
-    // Hosts without IPv6 are not probed for reachability.
-    let features = Feature::ALL.into_iter().filter(|feature| *feature != Feature::Ipv6);
     let address = u32::from(Ipv4Addr::new(10, 77, 1, 0)) + number as u32;
-    NodeDescription {
-        features: features.map(|feature| feature.name().to_owned()).collect(),
-        tunnel: Some(address.into()),
-        ..agents::description(&format!("sim{number}"))
-    }
+    NodeDescription { tunnel: Some(address.into()), ..agents::description(&format!("sim{number}")) }
 }
 
 /// Number of containers on other hosts to which this host has a route.

@@ -3,10 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use roster_model::{collect::CollectBTree, report::StackPlan};
-use roster_proto::{
-    methods::is_unknown_method,
-    wire::{self, change_rollout_request::Action, preview_request::Change},
-};
+use roster_proto::wire::{self, change_rollout_request::Action, preview_request::Change};
 
 use crate::{Client, Error, Transport};
 
@@ -31,15 +28,11 @@ impl DueSnapshots {
         Some(Self { stack: plan.stack.to_string(), max_pauses, revision: None })
     }
 
-    /// `target` is a service or a stack. A controller before 0.7.0 names no snapshots.
+    /// `target` is a service or a stack.
     pub async fn before_undo(client: &mut Client, target: &str) -> Result<Option<Self>, Error> {
         let undo = wire::ChangeRolloutRequest { target: target.to_owned(), action: Action::Undo.into() };
         let request = wire::PreviewRequest { change: Some(Change::Rollout(undo)), only_snapshots: true };
-        let due = match client.preview(request).await {
-            Ok(response) => response.into_inner().due_snapshots,
-            Err(status) if is_unknown_method(&status) => None,
-            Err(status) => return Err(status.into()),
-        };
+        let due = client.preview(request).await?.into_inner().due_snapshots;
         Ok(due.map(|due| Self {
             stack: due.stack,
             max_pauses: due.max_pause_ms_by_volume,
@@ -76,34 +69,21 @@ impl DueSnapshots {
     pub(super) async fn take(
         self,
         transport: &Transport,
-        mut on_taken: impl FnMut(&wire::SnapshotResponse),
+        on_taken: impl FnMut(&wire::SnapshotResponse),
     ) -> Result<(), tonic::Status> {
-        let Self { stack, mut max_pauses, .. } = self;
-        let mut client = crate::volumes_over(transport.clone());
-        // A controller before 0.6.0 takes one group for each request, with the pause of the first volume.
-        while let Some((volume, max_pause_ms)) = max_pauses.iter().min_by_key(|(_, max_pause_ms)| **max_pause_ms) {
-            let volume = volume.clone();
-            let request = wire::SnapshotRequest {
-                volume: volume.clone(),
-                label: None,
-                stack: Some(stack.clone()),
-                max_pause_ms: Some(*max_pause_ms),
-                more_volumes: max_pauses.keys().filter(|other| **other != volume).cloned().collect(),
-                max_pause_ms_by_volume: max_pauses.clone(),
-            };
-            let mut response = client.snapshot(request).await?.into_inner();
-            let other_groups = std::mem::take(&mut response.other_groups);
-            max_pauses.remove(&volume);
-            for group in other_groups.iter().chain([&response]) {
-                max_pauses.retain(|name, _| !group.snapshots.contains_key(name));
-            }
-            if !max_pauses.is_empty() {
-                response.why_not_simultaneous = Some("the controller needs an upgrade for that".to_owned());
-            }
-            for group in other_groups.iter().chain([&response]) {
-                on_taken(group);
-            }
-        }
+        let shortest = self.max_pauses.iter().min_by_key(|(_, max_pause_ms)| **max_pause_ms);
+        let Some((volume, max_pause_ms)) = shortest else { return Ok(()) };
+        let request = wire::SnapshotRequest {
+            volume: volume.clone(),
+            max_pause_ms: Some(*max_pause_ms),
+            label: None,
+            stack: Some(self.stack),
+            more_volumes: self.max_pauses.keys().filter(|other| *other != volume).cloned().collect(),
+            max_pause_ms_by_volume: self.max_pauses,
+        };
+        let mut response = crate::volumes_over(transport.clone()).snapshot(request).await?.into_inner();
+        let other_groups = std::mem::take(&mut response.other_groups);
+        other_groups.iter().chain([&response]).for_each(on_taken);
         Ok(())
     }
 

@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 
 use super::lifecycle::removed_services;
 use crate::{
-    api::if_supported,
     error::{Error, Result},
     objects::{self, with_namespace},
     parse::Fields,
@@ -74,9 +73,8 @@ pub(crate) async fn inspect(kind: FileKind, name: &str, request: Request) -> Res
     let mut shown = shown(&file);
     if kind == FileKind::Config && request.caller.access == Access::Operate {
         let read = wire::ReadConfigRequest { name: file.file.name.to_string() };
-        if let Some(config) = if_supported(request.api.files().read_config(read).await)? {
-            shown["Spec"]["Data"] = STANDARD.encode(config.content).into();
-        }
+        let config = request.api.files().read_config(read).await?.into_inner();
+        shown["Spec"]["Data"] = STANDARD.encode(config.content).into();
     }
     response::json(shown)
 }

@@ -21,7 +21,6 @@ use serde_json::{Value, json};
 
 use super::{distribution, files};
 use crate::{
-    api::if_supported,
     deployment::only_scales,
     error::{Error, Result},
     inventory::Snapshot,
@@ -81,7 +80,7 @@ async fn previous_spec(request: &Request, id: &ServiceId) -> Result<Option<wire:
         return Ok(None);
     }
     let asked = wire::PreviousSpecRequest { service: id.to_string() };
-    if_supported(request.api.inventory_client().previous_spec(asked).await)
+    Ok(Some(request.api.inventory_client().previous_spec(asked).await?.into_inner()))
 }
 
 fn parse(snapshot: &Snapshot, body: Value) -> Result<Service> {
@@ -264,7 +263,7 @@ async fn put(
         version,
         volumes: service.volumes.into_iter().map(|(name, spec)| (name.into(), spec.into())).collect_map(),
     };
-    // An older controller cannot plan this, and any other error is reported by the change itself.
+    // An error of the plan is reported by the change itself.
     if let Ok(plan) = plan_service(&mut control, put.clone()).await {
         let report = warnings::check(&request.api.transport, &stack, &plan, warnings::is_changed, None).await;
         warnings.extend(report.warnings.iter().map(ToString::to_string));

@@ -97,7 +97,7 @@ impl Injector<'_> {
             Fault::Drain(node) => {
                 let node = node_of(node, stack, options).await?;
                 let begun = || record(format!("drain {node} for {lasts}"));
-                return undo.drain(client, options, &node, fault.lasts, begun).await;
+                return undo.drain(options, &node, fault.lasts, begun).await;
             }
             Fault::Cut { side, other } => self.network_fault(side, other.as_deref(), None).await?,
             Fault::Slow { side, other, shaping } => match links::slowness(shaping) {

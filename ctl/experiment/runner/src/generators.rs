@@ -102,7 +102,7 @@ pub(crate) struct Measured {
     pub(crate) begun: Timestamp,
     pub(crate) seconds: Vec<Second>,
     pub(crate) responses: Responses,
-    /// The successful responses that arrived in each second. Empty if a generator is too old to count them.
+    /// The successful responses that arrived in each second. Empty if a generator does not count them.
     pub(crate) completions: Vec<u64>,
     /// See [`Step::in_flight`](roster_experiment::Step::in_flight).
     pub(crate) in_flight: Vec<u64>,

@@ -27,10 +27,7 @@ pub async fn provide(client: &mut Client, options: &ConnectOptions, nodes: &[Str
         Err(status) => status,
     };
     let reason = match status.code() {
-        Code::Unimplemented => "the controller's release is too old",
-        // A controller denies remote users the calls that it does not know.
-        Code::PermissionDenied => "the controller's release is too old, or you lack the operator role",
-        // An agent is too old, or lacks the program.
+        // An agent lacks the program.
         Code::InvalidArgument | Code::FailedPrecondition => status.message(),
         _ => return Err(status.into()),
     };
@@ -38,8 +35,8 @@ pub async fn provide(client: &mut Client, options: &ConnectOptions, nodes: &[Str
     let path = own.with_file_name("roster-load");
     if !path.is_file() {
         return Err(Error::Refused(format!(
-            "the nodes cannot supply the load generator ({reason}), and there is no {}: upgrade the cluster, or set \
-             {VARIABLE} to the path of a roster-load that runs on the nodes",
+            "the nodes cannot supply the load generator ({reason}), and there is no {}: set {VARIABLE} to \
+             the path of a roster-load that runs on the nodes",
             path.display()
         )));
     }

@@ -4,11 +4,10 @@ use std::{collections::BTreeSet, convert::Infallible, time::Duration};
 
 use futures::future::try_join_all;
 use roster_client::{Client, ConnectOptions, Faults};
-use roster_ctl_common::{error::Error, fault_requests, node_list, output::warn_of, retry::Retry, text::escaped_lines};
+use roster_ctl_common::{error::Error, fault_requests, node_list, retry::Retry, text::escaped_lines};
 use roster_experiment_file::{Definition, Fault as Action, Link, NODE_OF, Shaping};
 use roster_model::{
     fault::{Fault, Side, Slowness},
-    feature::Feature,
     node::{Availability, Node, NodeState},
 };
 use roster_proto::wire::{self, begin_fault_request::Fault as FaultKind};
@@ -30,7 +29,6 @@ pub(crate) fn slowness(shaping: &Shaping) -> Option<Slowness> {
 /// Runs `work` with the links in effect, and fails if one was not. Afterwards, ends and returns the faults in `undo`.
 pub async fn hold(
     options: &ConnectOptions,
-    client: &Client,
     links: &[Link],
     undo: &Undo,
     work: impl Future<Output = Result<(), Error>>,
@@ -54,7 +52,7 @@ pub async fn hold(
         Ok(())
     }
     .await;
-    let ended = undo.end_all(client, options).await;
+    let ended = undo.end_all(options).await;
     result.and(ended)
 }
 
@@ -85,44 +83,27 @@ async fn renew(mut faults: Faults, link: &Fault) -> Result<(), Error> {
     Err(Error::Refused(format!("cannot keep the {}, so the run is invalid: {reason}", link.what)))
 }
 
-/// Refuses links and faults that the daemons or their kernels do not support.
+/// Refuses links and faults that the nodes' kernels do not support.
 pub async fn check_support(
     options: &ConnectOptions,
     client: &Client,
     definitions: &[&Definition],
 ) -> Result<(), Error> {
-    let (mut slowed, mut needs_links, mut drains) = (Vec::new(), false, false);
+    let mut slowed = Vec::new();
     for definition in definitions {
         slowed.extend(definition.links.iter().map(|link| (&link.between[0], Some(&link.between[1]), &link.shaping)));
         for planned in &definition.faults {
             match &planned.what {
                 Action::Slow { side, other, shaping } => slowed.push((side, other.as_ref(), shaping)),
-                Action::Cut { side, other } => {
-                    needs_links |=
-                        matches!(fault_requests::network_fault(side.clone(), other.clone(), None)?, FaultKind::Link(_));
-                }
-                Action::Drain(_) => drains = true,
+                // Fails for a label without a second side.
+                Action::Cut { side, other } => _ = fault_requests::network_fault(side.clone(), other.clone(), None)?,
                 _ => {}
             }
         }
     }
-    let mut faults = roster_client::faults(options).await?;
-    if needs_links || slowed.iter().any(|(_, other, _)| other.is_some()) {
-        fault_requests::require_links(&mut faults).await?;
-    } else if drains && !fault_requests::supports_links(&mut faults).await? {
-        warn_of(&[
-            "these controllers cannot end a drain: if rctl is killed during one, run `rctl node activate`".to_owned()
-        ]);
-    }
     let (nodes, mut delayed) = (node_list::listed(&mut client.clone()).await?.nodes, BTreeSet::new());
     for (side, other, shaping) in slowed {
         for node in nodes.iter().filter(|node| other.into_iter().chain([side]).any(|side| may_select(side, node))) {
-            if other.is_some() && !node.description.features.iter().any(|name| name == Feature::Links.name()) {
-                return Err(Error::Refused(format!(
-                    "the agent of node {} does not support links: upgrade it",
-                    node.id
-                )));
-            }
             delayed.extend(shaping.delay.filter(|delay| !delay.is_zero()).map(|_| node.id.to_string()));
         }
     }
@@ -131,7 +112,7 @@ pub async fn check_support(
     for node in delayed {
         let probe = FaultKind::Slow(wire::SlowFault { node, delay: 1, ..Default::default() });
         undo.begin(options, probe, Duration::from_secs(1)).await?;
-        undo.end_all(client, options).await?;
+        undo.end_all(options).await?;
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use std::{
 
 use nix::unistd::{User, getuid};
 use roster_client::{ConnectOptions, Transport, now};
-use roster_ctl_common::{error::Error, output::warn_of, text::clean};
+use roster_ctl_common::{error::Error, text::clean};
 use roster_experiment::ResultsDir;
 use roster_model::{collect::CollectBTree, id::StackName, time::Timestamp};
 use roster_proto::wire::{self, files_client::FilesClient};
@@ -33,13 +33,8 @@ struct Holder {
 }
 
 impl Lock {
-    /// The caller must have `directory` open. `None`: the controllers are too old to store the lock.
-    pub async fn take(
-        options: &ConnectOptions,
-        stack: &StackName,
-        directory: &Path,
-        seed: u64,
-    ) -> Result<Option<Self>, Error> {
+    /// The caller must have `directory` open.
+    pub async fn take(options: &ConnectOptions, stack: &StackName, directory: &Path, seed: u64) -> Result<Self, Error> {
         let own = Holder::current(directory, seed)?;
         let mut lock = Self { files: roster_client::files(options).await?, name: format!("{stack}.lock") };
         let mut created = lock.create(&own).await;
@@ -47,14 +42,8 @@ impl Lock {
             lock.remove_if_abandoned(&own).await?;
             created = lock.create(&own).await;
         }
-        match created {
-            Ok(()) => Ok(Some(lock)),
-            Err(status) if status.code() == Code::FailedPrecondition => {
-                warn_of(&[format!("cannot check whether somebody else runs this experiment: {}", status.message())]);
-                Ok(None)
-            }
-            Err(status) => Err(status.into()),
-        }
+        created?;
+        Ok(lock)
     }
 
     pub async fn release(&mut self) -> Result<(), Error> {

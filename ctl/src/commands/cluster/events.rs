@@ -46,7 +46,7 @@ pub(crate) async fn run(mut args: Events, client: &mut Client) -> Result<Outcome
     let earlier = (args.follow && args.since.is_none() && for_people).then(VecDeque::new);
     let follow_at_once = args.follow && earlier.is_none();
     let readings = args.target.as_deref().map_or_else(|| vec![wire::Filter::default()], lookup::readings_and_nodes);
-    let mut reported = EventCursor::new(args.since);
+    let reported = EventCursor::new(args.since);
     // Version 0 is the start of the cluster, so no earlier event can be missed.
     let everything = args.since == Some(Since::Place { version: 0, number: 0 });
     let (after, since) = if everything { (None, Some(0)) } else { (reported.resume(), span.since) };
@@ -111,22 +111,18 @@ struct Span {
 #[derive(Debug, Default)]
 struct EventCursor {
     last: (u64, u32),
-    /// The position in the current stream. Older controllers do not number their events, but always start at a
-    /// version's first.
-    counted: (u64, u32),
 }
 
 impl EventCursor {
     fn new(since: Option<Since>) -> Self {
         match since {
-            Some(Since::Place { version, number }) => Self { last: (version, number), ..Self::default() },
+            Some(Since::Place { version, number }) => Self { last: (version, number) },
             _ => Self::default(),
         }
     }
 
     /// The version after which to resume.
-    fn resume(&mut self) -> Option<u64> {
-        self.counted = (0, 0);
+    fn resume(&self) -> Option<u64> {
         match self.last {
             (0, _) => None,
             // All events of this version were received.
@@ -135,11 +131,9 @@ impl EventCursor {
         }
     }
 
-    /// Counts the stream's next event and returns its position, unless it was already received.
+    /// Records and returns the position of the stream's next event, unless it was already received.
     fn place_of(&mut self, event: &wire::Event) -> Option<(u64, u32)> {
-        let number = if self.counted.0 == event.version { self.counted.1 + 1 } else { 1 };
-        self.counted = (event.version, number);
-        let place = (event.version, if event.number > 0 { event.number } else { number });
+        let place = (event.version, event.number);
         (place > self.last).then(|| {
             self.last = place;
             place
@@ -225,7 +219,6 @@ async fn follow(
                         "Some events are missing here: more occurred in the meantime than the controllers retain."
                     );
                     anew = true;
-                    reported.counted = (0, 0);
                     None
                 }
                 Some(status) => {
@@ -297,11 +290,6 @@ fn with_docker_fields(mut event: Value) -> Value {
 }
 
 fn is_wanted(args: &Events, event: &Placed) -> Result<bool, Error> {
-    // An older controller does not search.
-    let is_found = args.search.as_ref().is_none_or(|search| event.event.contains(&search.to_lowercase()));
-    if !is_found || Some(event.event.severity()) < args.severity {
-        return Ok(false);
-    }
     let document = with_docker_fields(document(&PlacedView::from(event)));
     filter::chosen(&args.filter, &[document]).map(|chosen| chosen == [true]).map_err(Error::Usage)
 }
@@ -325,12 +313,12 @@ fn print(args: &Events, event: &Placed) -> Result<(), Error> {
 mod tests {
     use super::*;
 
-    /// Events as a controller sends them, with or without numbers.
-    fn stream(versions: &[u64], after: Option<u64>, numbered: bool) -> Vec<wire::Event> {
+    /// Events as a controller sends them.
+    fn stream(versions: &[u64], after: Option<u64>) -> Vec<wire::Event> {
         let mut numbers = BTreeMap::<u64, u32>::new();
         let number = |version: &u64| {
             let number = numbers.entry(*version).and_modify(|number| *number += 1).or_insert(1);
-            wire::Event { version: *version, number: if numbered { *number } else { 0 }, ..Default::default() }
+            wire::Event { version: *version, number: *number, ..Default::default() }
         };
         let all: Vec<wire::Event> = versions.iter().map(number).collect();
         all.into_iter().filter(|event| after.is_none_or(|after| event.version > after)).collect()
@@ -344,12 +332,12 @@ mod tests {
 
     #[test]
     fn a_break_anywhere_neither_repeats_nor_loses_an_event() {
-        for (cut, numbered) in (0..=EVENTS.len()).flat_map(|cut| [(cut, true), (cut, false)]) {
-            let whole = stream(&EVENTS, None, numbered);
+        for cut in 0..=EVENTS.len() {
+            let whole = stream(&EVENTS, None);
             let mut reported = EventCursor::default();
             let mut printed = news(&mut reported, &whole[..cut]);
             let after = reported.resume();
-            printed.extend(news(&mut reported, &stream(&EVENTS, after, numbered)));
+            printed.extend(news(&mut reported, &stream(&EVENTS, after)));
             assert_eq!(printed, [(3, 1), (3, 2), (3, 3), (5, 1), (8, 1), (8, 2), (9, 1)], "cut after {cut}");
         }
     }
@@ -359,15 +347,14 @@ mod tests {
         for (place, rest) in [("3.2", 5), ("3.3", 4), ("3", 4), ("5.1", 3), ("8.1", 2), ("9", 0)] {
             let mut reported = EventCursor::new(Some(place.parse().unwrap()));
             let after = reported.resume();
-            assert_eq!(news(&mut reported, &stream(&EVENTS, after, true)).len(), rest, "since {place}");
+            assert_eq!(news(&mut reported, &stream(&EVENTS, after)).len(), rest, "since {place}");
         }
     }
 
     #[test]
     fn retained_events_are_not_repeated_after_a_gap() {
         let mut reported = EventCursor::default();
-        assert_eq!(news(&mut reported, &stream(&[3, 5, 8], None, true)).len(), 3);
-        reported.counted = (0, 0);
-        assert_eq!(news(&mut reported, &stream(&[8, 9, 9, 12], None, true)), [(9, 1), (9, 2), (12, 1)]);
+        assert_eq!(news(&mut reported, &stream(&[3, 5, 8], None)).len(), 3);
+        assert_eq!(news(&mut reported, &stream(&[8, 9, 9, 12], None)), [(9, 1), (9, 2), (12, 1)]);
     }
 }

@@ -76,7 +76,6 @@ pub(super) async fn init(args: Init, options: &ConnectOptions) -> Result<Outcome
     }
 }
 
-/// Empty for a controller of an earlier release, which does not report its address.
 fn address_line(address: &str, not_listening: bool) -> String {
     if not_listening {
         return format!(
@@ -84,7 +83,7 @@ fn address_line(address: &str, not_listening: bool) -> String {
              roster-controller with --listen ADDR:PORT, or with ROSTER_CONTROLLER_LISTEN in /etc/roster/roster.env.\n"
         );
     }
-    if address.is_empty() { String::new() } else { format!("Other hosts reach it at {address}.\n") }
+    format!("Other hosts reach it at {address}.\n")
 }
 
 /// Adds a hint to a connection error if all addresses in the token are this host's own, as happens when all hosts have
@@ -311,13 +310,7 @@ pub(super) async fn leave(force: bool, sure: Confirm, options: &ConnectOptions) 
 pub(super) async fn recover(lost: Vec<String>, sure: Confirm, options: &ConnectOptions) -> Result<Outcome, Error> {
     let mut client = roster_client::local(options).await?;
     let request = wire::RecoverRequest { lost };
-    let plan = match client.plan_recovery(request.clone()).await {
-        // A controller of the previous release cannot plan a recovery in advance.
-        Err(status) if status.code() == Code::Unimplemented => {
-            wire::RecoveryPlan { lost: request.lost.clone(), kept: Vec::new() }
-        }
-        plan => plan?.into_inner(),
-    };
+    let plan = client.plan_recovery(request.clone()).await?.into_inner();
     let gone = plan.lost.join(", ");
     let with = match &plan.kept[..] {
         [] => "alone".to_owned(),

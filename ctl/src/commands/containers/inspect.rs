@@ -119,7 +119,7 @@ pub(crate) async fn compose_file(name: &str, options: &ConnectOptions) -> Result
     let kept: Vec<_> = kept.map(|view| (view.id.name.as_str(), &view.spec)).collect();
     let used = kept.iter().flat_map(|(_, spec)| spec.task.volumes_in(&roster_model::id::Slot::Replica(1)));
     let used: Vec<String> = used.map(Into::into).collect();
-    // Ask for volumes and networks only if they are used, because older controllers support neither.
+    // A request without names would list all volumes.
     let volumes = match used.is_empty() {
         true => Vec::new(),
         false => volume_list::listed(&mut roster_client::volumes(options).await?, used, false).await?,

@@ -56,9 +56,6 @@ async fn sample_loop(args: Stats, mut containers: Containers) -> Result<Outcome,
             Err(status) if status.code() == tonic::Code::NotFound && !first => return Ok(Outcome::Done),
             answer => answer?.into_inner(),
         };
-        if args.nodes && !answer.tasks.is_empty() {
-            return Err(Error::Refused("the leader runs an earlier release, which cannot measure nodes".to_owned()));
-        }
         let mut notes = answer.failures.clone();
         if !args.nodes && args.targets.is_empty() && screen.is_table {
             let nodes = containers.stats(wire::StatsRequest { targets: Vec::new(), nodes: true }).await?.into_inner();

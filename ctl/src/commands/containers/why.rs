@@ -148,12 +148,7 @@ async fn earlier(client: &mut Client, task: &Task) -> Result<Vec<Task>, Error> {
 
 /// The scheduler's placement decisions, by task id.
 async fn choices(client: &mut Client, filter: wire::Filter) -> Result<BTreeMap<String, Choice>, Error> {
-    match client.choices(wire::ChoicesRequest { filter: Some(filter) }).await {
-        Ok(answer) => chosen(answer.into_inner().choices),
-        // Older controllers do not report them.
-        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(BTreeMap::new()),
-        Err(status) => Err(status.into()),
-    }
+    chosen(client.choices(wire::ChoicesRequest { filter: Some(filter) }).await?.into_inner().choices)
 }
 
 fn chosen(choices: BTreeMap<String, wire::Choice>) -> Result<BTreeMap<String, Choice>, Error> {
@@ -165,8 +160,8 @@ async fn revision(client: &mut Client, services: BTreeSet<ServiceId>) -> Result<
     let Some(stack) = services.first().map(|service| service.stack.to_string()) else { return Ok(None) };
     let mut revisions: Vec<Revision> = match client.revisions(wire::RevisionsRequest { stack }).await {
         Ok(answer) => all(answer.into_inner().revisions)?,
-        // Applies from the time when older controllers were members are not recorded.
-        Err(status) if matches!(status.code(), tonic::Code::NotFound | tonic::Code::Unimplemented) => return Ok(None),
+        // A stack has no revisions if it was last applied before they were recorded.
+        Err(status) if status.code() == tonic::Code::NotFound => return Ok(None),
         Err(status) => return Err(status.into()),
     };
     let changed = |revision: &Revision| revision.changes.iter().any(|change| services.contains(&change.service));

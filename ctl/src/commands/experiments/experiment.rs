@@ -301,13 +301,10 @@ async fn run_all(
 }
 
 /// Only warns, because the experiment's own result or error matters more than what the next invocation removes.
-async fn clean_up(driver: &Driver<'_>, stack: &StackName, lock: Option<Lock>, progress: &Progress) {
+async fn clean_up(driver: &Driver<'_>, stack: &StackName, mut lock: Lock, progress: &Progress) {
     progress.now("removing the stack");
     let cleared = driver.clear(stack.as_str()).await;
-    let released = match lock {
-        Some(mut lock) => lock.release().await,
-        None => Ok(()),
-    };
+    let released = lock.release().await;
     progress.erase();
     for error in [cleared, released].into_iter().filter_map(Result::err) {
         progress.warn(&format!("cannot clean up after the stack {stack}: {error}"));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use roster_client::{ConnectOptions, Faults, all, now};
 use roster_ctl_common::{
     error::{Error, Outcome},
-    fault_requests::{begin, explained, network_fault, require_links},
+    fault_requests::{begin, network_fault},
     output::write_out,
     text::escaped_lines,
 };
@@ -46,16 +46,13 @@ pub(crate) async fn run(args: cli::Fault, options: &ConnectOptions) -> Result<Ou
         cli::Fault::End(args) => return end(args, &mut roster_client::faults(options).await?).await,
     };
     let mut faults = roster_client::faults(options).await?;
-    if matches!(wanted, FaultKind::Link(_)) {
-        require_links(&mut faults).await?;
-    }
     let fault = begin(&mut faults, wanted, lasting.lasts, lasting.long).await?;
     write_out(&fault::begun(&fault))?;
     Ok(Outcome::Done)
 }
 
 async fn ls(listing: &Listing, faults: &mut Faults) -> Result<Outcome, Error> {
-    let answer = faults.list(wire::ListFaultsRequest {}).await.map_err(explained)?.into_inner();
+    let answer = faults.list(wire::ListFaultsRequest {}).await?.into_inner();
     let found: Vec<Fault> = all(answer.faults)?;
     note_if_empty(listing, &found, "no active faults");
     let is_silent = |fault: &Fault| answer.silent.iter().any(|node| node == fault.what.node().as_str());
@@ -69,7 +66,7 @@ async fn ls(listing: &Listing, faults: &mut Faults) -> Result<Outcome, Error> {
 }
 
 async fn end(args: EndFaults, faults: &mut Faults) -> Result<Outcome, Error> {
-    let answer = faults.end(wire::EndFaultsRequest { ids: args.ids }).await.map_err(explained)?.into_inner();
+    let answer = faults.end(wire::EndFaultsRequest { ids: args.ids }).await?.into_inner();
     let ended: Vec<Fault> = all(answer.ended)?;
     write_out(&ended.iter().map(fault::ended).collect::<String>())?;
     match &answer.failures[..] {

@@ -27,12 +27,7 @@ pub(crate) async fn run(args: Version, options: &ConnectOptions) -> Result<Outco
 /// Uses a stale read, so that the command also works in a cluster without a leader.
 async fn find_leader(options: &ConnectOptions, leader: u64) -> Result<Option<Leader>, Error> {
     let options = ConnectOptions { stale: true, ..options.clone() };
-    let status = match roster_client::cluster(&options).await?.status(wire::ClusterStatusRequest {}).await {
-        Ok(status) => status.into_inner(),
-        // The controller's release predates cluster support.
-        Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(None),
-        Err(status) => return Err(status.into()),
-    };
+    let status = roster_client::cluster(&options).await?.status(wire::ClusterStatusRequest {}).await?.into_inner();
     let known = status.controllers.into_iter().find(|controller| controller.id == leader);
     Ok(known.map(|controller| Leader { name: controller.name, version: controller.release }))
 }

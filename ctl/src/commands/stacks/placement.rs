@@ -24,9 +24,9 @@ pub(crate) async fn rebalance(args: Rebalance, options: &ConnectOptions) -> Resu
     let (mut scheduler, mut control) = roster_client::scheduler(options).await?;
     let request = wire::RebalanceRequest { names: args.services };
     let (version, plan) = if args.dry_run {
-        (None, scheduler.plan_rebalance(request).await.map_err(explained)?.into_inner())
+        (None, scheduler.plan_rebalance(request).await?.into_inner())
     } else {
-        let answer = scheduler.rebalance(request).await.map_err(explained)?.into_inner();
+        let answer = scheduler.rebalance(request).await?.into_inner();
         (Some(Version(answer.version)), answer.plan.unwrap_or_default())
     };
     let view = RebalancingView::new(plan);
@@ -53,7 +53,7 @@ pub(crate) async fn simulate(args: Simulate, options: &ConnectOptions) -> Result
     let (mut scheduler, _) = roster_client::scheduler(options).await?;
     let stack = Some(loaded.stack.into());
     let request = wire::SimulateRequest { stack, nodes: nodes.clone(), lose: args.lose, seed: args.seed };
-    let answer = scheduler.simulate(request).await.map_err(explained)?.into_inner();
+    let answer = scheduler.simulate(request).await?.into_inner();
     let took = Duration::from_micros(answer.took);
     let view = SimulationView::new(&nodes, answer);
     write_out(&args.output.output.document(&view).unwrap_or_else(|| placement::simulation(&view)))?;
@@ -81,15 +81,4 @@ fn simulated_nodes(args: &Simulate) -> Vec<wire::PretendedNode> {
         }
     };
     (1..=args.nodes).map(node).collect()
-}
-
-/// Explains the error from a controller of an earlier release, which lacks the service.
-fn explained(status: tonic::Status) -> Error {
-    match status.code() {
-        tonic::Code::Unimplemented => Error::Refused(
-            "the controllers run a release that supports neither `rebalance` nor `simulate`: upgrade them first"
-                .to_owned(),
-        ),
-        _ => status.into(),
-    }
 }

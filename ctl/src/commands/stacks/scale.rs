@@ -44,11 +44,8 @@ pub(crate) async fn run(args: Scale, client: &mut Client) -> Result<Outcome, Err
 
 async fn warn_of_plan(client: &mut Client, request: wire::ScaleRequest) -> Result<(), Error> {
     let change = Some(wire::preview_request::Change::Scale(request));
-    let plans: Vec<ServicePlan> = match client.preview(wire::PreviewRequest { change, ..Default::default() }).await {
-        // Older controllers can scale, but have no preview.
-        Err(status) if status.code() == tonic::Code::Unimplemented => Vec::new(),
-        answer => all(answer?.into_inner().services)?,
-    };
+    let preview = client.preview(wire::PreviewRequest { change, ..Default::default() }).await?.into_inner();
+    let plans: Vec<ServicePlan> = all(preview.services)?;
     plans.iter().flat_map(roster_client::warnings::planned).for_each(|warning| notice::print_warning(&warning));
     Ok(())
 }

@@ -52,10 +52,6 @@ pub(crate) async fn run(args: User, options: &ConnectOptions) -> Result<Outcome,
                 access_ends: until.map(|end| end.0),
             };
             let listed = client.list_users(wire::ListUsersRequest {}).await?.into_inner();
-            if until.is_some() && !listed.knows_access_ends {
-                let text = "the controllers run a release that does not know --until: upgrade them first";
-                return Err(Error::Refused(text.to_owned()));
-            }
             let is_replaced = listed.users.iter().any(|user| user.name == name);
             let credentials = client.add_user(request).await?.into_inner();
             let identity = Identity::assemble(key, credentials).map_err(|error| Error::Refused(error.to_string()))?;

@@ -14,7 +14,7 @@ impl Volume {
         self.merge_as("web", "", project)
     }
 
-    /// Returns the conflicts, and asserts that a plan predicts them, also that of an earlier release.
+    /// Returns the conflicts, and asserts that both a plan and `Volumes.CheckFiles` predict them.
     fn merge_as(&self, service: &str, mount: &str, project: &str) -> String {
         let laptop = Laptop::with("");
         create(&laptop.path().join(mount), project);

@@ -1,6 +1,3 @@
-use roster_proto::wire::project_files_request::Operation;
-use tonic::Status;
-
 use super::*;
 use crate::stored::is_as_sent;
 
@@ -22,30 +19,4 @@ fn a_replaced_version_is_data_and_expires_only_if_a_commit_has_it() {
     assert_eq!(volume.replaced(), "lib/db=first lib/db=third");
     assert_eq!(fs::read_dir(volume.0.path().join("replaced")).unwrap().count(), 2);
     assert!(!is_as_sent(volume.0.path()).unwrap());
-}
-
-/// An agent of release 0.6.0.
-#[derive(Debug)]
-struct EarlierNode<'a>(&'a Volume);
-
-impl Channel for EarlierNode<'_> {
-    fn call(&self, request: ProjectFilesRequest) -> Responses {
-        if request.operation() > Operation::SetUntracked {
-            return stream::iter([Err(Status::invalid_argument("no valid operation"))]).boxed_local();
-        }
-        self.0.call(request)
-    }
-}
-
-#[test]
-fn a_node_of_an_earlier_release_leaves_the_keeping_to_the_checkout() {
-    let (mut laptop, volume) = deployed("db=empty");
-    fetch_and_edit(&mut laptop, &volume, "db=rows", "db=other");
-    let (layer, preview) = laptop.plan(&volume, "");
-    assert!(preview.keeps_replaced);
-    let node = EarlierNode(&volume);
-    let (listing, ignored, fetched, repository) = (&layer.listing, &laptop.ignored, &laptop.fetched, &laptop.commits);
-    let checkout = Checkout { listing, ignored, untracked: None, is_emptied: false, fetched, repository };
-    let preview = complete(Preview::new(&checkout, &Remote { channel: &node, ..volume.remote("") }));
-    assert!(words(&preview.replaced) == "db" && !preview.keeps_replaced);
 }

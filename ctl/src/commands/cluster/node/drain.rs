@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use roster_client::{Client, ConnectOptions, all, converge::conditions::Conditions, force, now};
+use roster_client::{Client, ConnectOptions, all, force, now};
 use roster_ctl_common::{
     error::{Error, Outcome},
     node_list::{listed, no_such},
@@ -127,7 +127,6 @@ struct DrainTracker {
     leaving: BTreeMap<(ServiceId, Slot), Task>,
     /// The replacements that were not up at the last poll.
     not_up: Vec<Task>,
-    conditions: Conditions,
     /// The tasks that `--force` may stop. Their replacements are not among them, because these may restart in place.
     forced: BTreeSet<TaskId>,
     /// The services that were crash-looping when the drain began.
@@ -226,19 +225,19 @@ impl DrainTracker {
             )
         });
         // The drain is not to blame for a replica that was failing already.
-        let was_failing = match self.conditions.get(gone, view.spec.update.monitor) {
-            TaskCondition::Failing => !next.is_up() || self.looping.contains(&view.id),
-            TaskCondition::Recovering => self.looping.contains(&view.id),
+        let was_failing = match gone.status.condition {
+            Some(TaskCondition::Failing) => !next.is_up() || self.looping.contains(&view.id),
+            Some(TaskCondition::Recovering) => self.looping.contains(&view.id),
             _ => false,
         };
         if next.id != gone.id && was_failing {
             return Some(format!("{}, but was failing already", moved.as_deref().unwrap_or("has left")));
         }
-        match self.conditions.get(next, view.spec.update.monitor) {
-            TaskCondition::Stable => moved,
-            TaskCondition::Completed if moved.is_some() && view.finished > 0 => moved,
-            TaskCondition::Monitored => None,
-            TaskCondition::Stopping if next.is_up() => None,
+        match next.status.condition {
+            Some(TaskCondition::Stable) => moved,
+            Some(TaskCondition::Completed) if moved.is_some() && view.finished > 0 => moved,
+            Some(TaskCondition::Monitored) => None,
+            Some(TaskCondition::Stopping) if next.is_up() => None,
             _ => {
                 self.not_up.push(next.clone());
                 None

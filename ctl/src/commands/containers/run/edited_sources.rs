@@ -1,10 +1,6 @@
 //! Builds a service of the project for `run`, without updating its replicas.
 
-use roster_client::{
-    Client, ConnectOptions,
-    apply::{Apply, request_plan},
-    images::Purpose,
-};
+use roster_client::{Client, ConnectOptions, apply::Apply, images::Purpose};
 use roster_compose::outline::ServiceOutline;
 use roster_ctl_common::{
     error::{Error, Outcome},
@@ -57,10 +53,7 @@ pub(crate) async fn prepare(
     sources.prepare(Purpose::Apply, false, client, options).await?;
     let spec = sources.loaded.stack.services.get(&id.name).cloned();
     // A service without replicas can be updated without stopping anything.
-    if services.iter().any(|view| view.id == id && view.spec.mode != NO_REPLICAS) {
-        // An older controller refuses this plan. It would ignore the sources.
-        request_plan(client, &sources.wanted(), false).await?;
-    } else {
+    if !services.iter().any(|view| view.id == id && view.spec.mode != NO_REPLICAS) {
         deploy_without_replicas(&id, sources, guard, args.no_snapshot, options).await?;
     }
     args.service = id.to_string();

@@ -119,7 +119,7 @@ impl Driver<'_> {
                 }
             }
         };
-        let own_faults = links::hold(options, &self.client, &definition.links, &self.undo, load).await?;
+        let own_faults = links::hold(options, &definition.links, &self.undo, load).await?;
         if let Err(error) = self.injector(name).add_incidents(&mut run.faults).await {
             run.remarks.push(format!("the phases of the recoveries are not known: {error}"));
         }
@@ -142,10 +142,8 @@ impl Driver<'_> {
     ) -> Result<(), Error> {
         let end = Observation::read(self.connect_options, &combination.loaded.stack.name).await?;
         let events = start.later_events(&self.client).await?;
-        if events.as_ref().is_none_or(|events| events.iter().any(|event| event.action.is_none())) {
-            run.disturbances.push(
-                "disturbances may have been missed, because events were dropped or a controller is too old".to_owned(),
-            );
+        if events.is_none() {
+            run.disturbances.push("disturbances may have been missed, because events were dropped".to_owned());
         }
         let history = History {
             stack: &combination.loaded.stack,
@@ -372,7 +370,7 @@ impl Driver<'_> {
 
     /// Undoes what a run has done to the cluster.
     pub(super) async fn clear(&self, stack: &str) -> Result<(), Error> {
-        let ended = self.undo.end_all(&self.client, self.connect_options).await;
+        let ended = self.undo.end_all(self.connect_options).await;
         let removed = self.remove(stack).await;
         ended.and(removed)
     }

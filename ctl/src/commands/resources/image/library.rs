@@ -139,7 +139,7 @@ pub(crate) async fn warn_of_local_images(nodes: &[String], options: &ConnectOpti
             notice::warn(&format!("no registry has these unused images, so they cannot be pulled again: {listed}"));
             return Ok(tags);
         }
-        // An older controller, or one unresponsive node, must not keep the user from freeing space.
+        // One unresponsive node must not keep the user from freeing space.
         Err(status) => {
             let error = Error::from(status);
             notice::warn(&format!("cannot tell which images no registry has: {error}"));

@@ -54,16 +54,10 @@ impl Rollback {
         {
             return Some(Self::Undo(secret.file.clone()));
         }
-        let target = match earlier.iter().find(|revision| revision.is_rollback_target) {
-            Some(target)
-                if !latest.rolled_back && latest.never_up.iter().all(|service| target.never_up.contains(service)) =>
-            {
-                return None;
-            }
-            Some(target) => target,
-            // Controllers before 0.4.0 mark no revision.
-            None => earlier.last()?,
-        };
+        let target = earlier.iter().find(|revision| revision.is_rollback_target)?;
+        if !latest.rolled_back && latest.never_up.iter().all(|service| target.never_up.contains(service)) {
+            return None;
+        }
         let is_renamed = changes_since(client, target).await.is_some_and(|changes| renames(&changes));
         let prunes = is_renamed || needs_prune(client, target).await;
         Some(Self::Revision { number: target.number, prunes })
