@@ -9,7 +9,7 @@ use roster_model::{
 use roster_proto::wire;
 
 pub use self::snapshots::DueSnapshots;
-use crate::{Client, Error, Transport};
+use crate::{Client, Error, Transport, transport::release_check::is_outdated};
 
 /// After this many plans, an apply fails because the stack keeps changing.
 const MAX_PLANS: usize = 20;
@@ -43,6 +43,15 @@ impl StackSource {
 }
 
 pub async fn request_plan(client: &mut Client, source: &StackSource, prune: bool) -> Result<StackPlan, Error> {
+    Ok(request_plan_and_protocol(client, source, prune).await?.0)
+}
+
+/// Also returns the protocol version of the controller that has made the plan.
+async fn request_plan_and_protocol(
+    client: &mut Client,
+    source: &StackSource,
+    prune: bool,
+) -> Result<(StackPlan, u32), Error> {
     let (stack, earlier) = source.parts();
     let request = wire::PlanRequest { stack, prune, earlier, services: source.services(), ..Default::default() };
     let response = client.plan(request).await?.into_inner();
@@ -50,7 +59,14 @@ pub async fn request_plan(client: &mut Client, source: &StackSource, prune: bool
     if matches!(source, StackSource::Services(..)) {
         plan.services.retain(|service| service.action != ServiceAction::NotInFile);
     }
-    Ok(plan)
+    Ok((plan, response.protocol))
+}
+
+/// Whether the plan has other changes than restarts of replicas whose spec stays the same.
+pub fn changes_file(plan: &StackPlan) -> bool {
+    let mut changes = plan.clone();
+    changes.services.retain(|service| service.action != ServiceAction::Update || !service.fields.is_empty());
+    changes.changes_anything()
 }
 
 /// The plan of the stack after `PutService`.
@@ -119,7 +135,10 @@ impl<'a> Apply<'a> {
         let mut needs_snapshots = !self.skip_snapshots;
         loop {
             plans_left -= 1;
-            let plan = request_plan(&mut client, self.wanted, self.prune).await?;
+            let (plan, protocol) = request_plan_and_protocol(&mut client, self.wanted, self.prune).await?;
+            if is_outdated(protocol) && !matches!(self.wanted, StackSource::Earlier(_)) && changes_file(&plan) {
+                transport.require_upgraded().await.map_err(Error::from)?;
+            }
             observer.review(self.wanted, &plan).await?;
             if self.wanted.is_current_revision(&plan) {
                 return Ok((plan.base, plan));

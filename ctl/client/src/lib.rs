@@ -9,7 +9,8 @@
 //!   risk, and [`converge`] waits until the cluster matches it. [`wait`] waits for a single container.
 //!
 //! Guarantees: a change has the same request ID in every attempt, and a call is retried only where that cannot apply it
-//! twice. The library never prints: it reports delays and warnings as [`Notice`]s.
+//! twice. A cluster of an older release gets no new spec. The library never prints: it reports delays and warnings
+//! as [`Notice`]s.
 
 pub mod apply;
 mod clock;

@@ -7,6 +7,8 @@
 //! controller that is in no cluster is skipped. A broken stream fails with a status that marks it as resumable
 //! ([`super::is_resumable`]); its reader must resume it.
 
+pub(crate) mod release_check;
+
 use std::{
     collections::BTreeSet,
     fmt,
@@ -56,6 +58,8 @@ struct Shared {
     target: Target,
     connection: Mutex<Connection>,
     said_age: AtomicBool,
+    /// Set once no controller was found to be older than this client.
+    is_upgraded: AtomicBool,
 }
 
 #[derive(Default)]
@@ -324,8 +328,13 @@ impl tower::Service<Request<Body>> for Transport {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let shared = self.0.clone();
-        Box::pin(async move { shared.call(request).await })
+        let transport = self.clone();
+        Box::pin(async move {
+            if release_check::always_stores_spec(request.uri().path()) {
+                transport.require_upgraded().await?;
+            }
+            transport.0.call(request).await
+        })
     }
 }
 
@@ -360,7 +369,12 @@ impl Target {
 
     /// The first call connects. For servers, which must start while no controller is available.
     pub fn connect_lazily(self) -> Transport {
-        Transport(Arc::new(Shared { target: self, connection: Mutex::default(), said_age: AtomicBool::default() }))
+        Transport(Arc::new(Shared {
+            target: self,
+            connection: Mutex::default(),
+            said_age: AtomicBool::default(),
+            is_upgraded: AtomicBool::default(),
+        }))
     }
 
     pub async fn connect_at_once(self) -> Result<Transport, Error> {

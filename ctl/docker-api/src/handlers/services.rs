@@ -264,7 +264,11 @@ async fn put(
         volumes: service.volumes.into_iter().map(|(name, spec)| (name.into(), spec.into())).collect_map(),
     };
     // An error of the plan is reported by the change itself.
-    if let Ok(plan) = plan_service(&mut control, put.clone()).await {
+    let plan = plan_service(&mut control, put.clone()).await;
+    if !plan.as_ref().is_ok_and(only_scales) {
+        request.api.transport.require_upgraded().await?;
+    }
+    if let Ok(plan) = plan {
         let report = warnings::check(&request.api.transport, &stack, &plan, warnings::is_changed, None).await;
         warnings.extend(report.warnings.iter().map(ToString::to_string));
         if !has_tried_snapshots

@@ -2,7 +2,7 @@
 
 use roster_client::{
     Client, Transport, all,
-    apply::{Apply, StackSource, request_plan},
+    apply::{Apply, StackSource, changes_file, request_plan},
     converge::Goal,
 };
 use roster_ctl_common::{
@@ -101,13 +101,6 @@ async fn may_have_migrated(client: &Client, plan: &StackPlan) -> bool {
         }
     }
     false
-}
-
-/// Whether the plan does more than try a failed update again.
-fn changes_file(plan: &StackPlan) -> bool {
-    let mut changes = plan.clone();
-    changes.services.retain(|service| service.action != ServiceAction::Update || !service.fields.is_empty());
-    changes.changes_anything()
 }
 
 /// Whether the plan replaces services by others, which only a rollback with `--prune` undoes.
