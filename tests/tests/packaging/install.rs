@@ -62,6 +62,7 @@ fn everything_is_put_in_its_place_and_taken_away_again() {
     for page in files(&repository().join("docs")).keys() {
         assert!(installed.contains_key(&format!("usr/local/share/doc/roster/docs/{page}")), "{page} is missing");
     }
+    assert_eq!(installed.get("usr/local/share/doc/roster/CHANGELOG.md"), Some(&0o644), "{installed:#?}");
     for page in installed.keys().filter(|path| path.ends_with(".md")) {
         let text = fs::read_to_string(dir.path().join(page)).expect("it is there");
         let mut targets = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
