@@ -17,12 +17,14 @@ use crate::harness::{Host, task};
 async fn what_a_released_agent_stored_is_taken_up_whole() {
     for (release, archive) in records::of_each_release("agent.tar.gz") {
         eprintln!("the data of {release}");
-        // Built images came with the second release, sent files with the third, and copied ones with the sixth.
+        // Built images came with the second release, sent files with the third, and copied ones with the sixth. The
+        // eighth has a second copied directory.
         let image_count = match release.as_str() {
             "fbd0efa" => 1,
             "89596bf" => 2,
             "5a6555b" | "d792608" | "ec0fe43" => 4,
-            _ => 5,
+            "f296b78" | "e9b911c" => 5,
+            _ => 6,
         };
         take_up(&archive, image_count).await;
     }

@@ -189,23 +189,22 @@ const ADDRESS_PARTS: [&str; 2] = ["stable_addresses", "address_reservations"];
 /// The additional parts that releases after f296b782 store.
 const CERTIFICATE_AND_TAG_PARTS: [&str; 2] = ["site_certificates", "tags"];
 
+/// The additional parts that releases after e9b911cf store.
+const RESTORE_PARTS: [&str; 1] = ["restores"];
+
 #[test]
 fn a_released_snapshot_is_read_and_written_whole() {
     for Recorded { release, backup, .. } in recorded() {
         let then = Stored::of(state_in(&backup));
+        let with_missed_tags = [&PARTS[..], &LATER_PARTS, &MOVE_PARTS, &ADDRESS_PARTS, &["missed_tags"]].concat();
         let (parts, nodes) = match release.as_str() {
             "fbd0efa" => (PARTS.to_vec(), 1),
             "89596bf" => ([&PARTS[..], &LATER_PARTS].concat(), 1),
             "5a6555b" => ([&PARTS[..], &LATER_PARTS, &MOVE_PARTS].concat(), 2),
             "d792608" => ([&PARTS[..], &LATER_PARTS, &MOVE_PARTS, &ADDRESS_PARTS].concat(), 2),
-            "ec0fe43" | "f296b78" => {
-                ([&PARTS[..], &LATER_PARTS, &MOVE_PARTS, &ADDRESS_PARTS, &["missed_tags"]].concat(), 2)
-            }
-            _ => (
-                [&PARTS[..], &LATER_PARTS, &MOVE_PARTS, &ADDRESS_PARTS, &["missed_tags"], &CERTIFICATE_AND_TAG_PARTS]
-                    .concat(),
-                2,
-            ),
+            "ec0fe43" | "f296b78" => (with_missed_tags, 2),
+            "e9b911c" => ([&with_missed_tags[..], &CERTIFICATE_AND_TAG_PARTS].concat(), 2),
+            _ => ([&with_missed_tags[..], &CERTIFICATE_AND_TAG_PARTS, &RESTORE_PARTS].concat(), 2),
         };
         assert_eq!(then.parts(), BTreeSet::from_iter(parts), "of {release}");
         let count = |part: &str| then.get(part).map_or(0, Stored::len);

@@ -135,12 +135,7 @@ fn has_its_creators_and_settings(cluster: &Cluster) {
 /// Checks the stack that releases after f296b782 store: its routes, certificate, autoscaling and snapshots.
 fn serves_its_site(cluster: &Cluster) {
     for url in ["https://site.example/", "http://plain.example/index.html"] {
-        let page = wait::until(&format!("{url} to be served"), || {
-            let mut curl = cluster.netns.command("curl");
-            curl.args(["-sSf", "--noproxy", "*", "--max-time", "5", "--connect-to", "::127.0.0.1:", url]);
-            run(curl.arg("--cacert").arg(cluster.path("stacks/site/site.pem")))
-        });
-        assert_eq!(page.trim(), "web.1");
+        assert_eq!(request(cluster, url, &["--cacert", "site/site.pem"]).trim(), "web.1");
     }
     assert_eq!(sh(cluster, "site/worker.1", "timeout 5 wget -qO- web:8080"), "web.1\n");
     assert_eq!(sh(cluster, "site/db", "cat /data/rows"), "latest\n");
@@ -161,9 +156,60 @@ fn serves_its_site(cluster: &Cluster) {
     }
 }
 
+/// Requests the URL from the node's proxy, and returns curl's output once the request succeeds.
+fn request(cluster: &Cluster, url: &str, options: &[&str]) -> String {
+    wait::until(&format!("{url} to be served"), || {
+        let mut curl = cluster.netns.command("curl");
+        curl.args(["-sSf", "--noproxy", "*", "--max-time", "5", "--connect-to", "::127.0.0.1:", url]);
+        run(curl.args(options).current_dir(cluster.path("stacks")))
+    })
+}
+
+/// Checks the changes of routes and updates that releases after e9b911cf store while they are incomplete.
+fn continues_its_changes(cluster: &Cluster) {
+    // The replica of the earlier version serves both, although the file names another port and another service.
+    for url in ["http://kept.example/", "http://moved.example/"] {
+        assert_eq!(request(cluster, url, &[]).trim(), "old.1");
+    }
+    // No route names this certificate any more, and its order has failed.
+    assert_eq!(request(cluster, "https://supplied.example/", &["--cacert", "supplied.pem"]).trim(), "web.1");
+    let services = cluster.json(&["services", "untried", "-o", "json"]);
+    assert_eq!(services[0]["health_warnings"][0], "untried/web has no replicas, so its new version is untried");
+}
+
+/// Checks the stack that releases after e9b911cf store: `pre_start`, a redirect, a replaced file and a restore.
+fn undoes_its_restore(cluster: &Cluster) {
+    let redirect = ["--output", "/dev/null", "--write-out", "%{http_code} %{redirect_url}"];
+    assert_eq!(request(cluster, "http://www.restored.example/a", &redirect).trim(), "308 http://restored.example/a");
+    // The step ran at each of the two applies, and not since.
+    let files = "cat /data/migrations /data/rows /uploads/*";
+    assert_eq!(sh(cluster, "restored/web", files), "migrated\nmigrated\narchived\nsent\n");
+
+    let file = cluster.path("stacks/restored/compose.yaml");
+    let file = file.to_string_lossy();
+    let text = cluster.ok(&["apply", "--detach", &file]);
+    assert!(text.contains("Nothing to do"), "{text}");
+    cluster.ok(&["fetch", "--replaced", "--file", &file]);
+    let mut fetched = Command::new("sh");
+    fetched.args(["-c", "cat .rctl-replaced/*/uploads/page"]).current_dir(cluster.path("stacks/restored"));
+    assert_eq!(run(&mut fetched).unwrap_or_else(|error| panic!("{error}")).trim(), "replaced");
+
+    cluster.ok(&["restore", "--undo", "--yes", "--settle=1s", "--file", &file]);
+    assert_eq!(sh(cluster, "restored/web", "cat /data/rows /uploads/rows"), "latest\nlatest\n");
+    cluster.ok(&["rm", "--force", "--volumes", "restored"]);
+    // The written project directory, and the data that the undo has replaced, are kept until they are named.
+    for volume in cluster.ok(&["volume", "ls", "-q"]).lines().filter(|name| name.starts_with("restored_")) {
+        cluster.ok(&["volume", "rm", volume]);
+    }
+}
+
 fn runs_the_store(release: &str, mut cluster: Cluster) {
     cluster.start_agent();
     cluster.ok(&["node", "activate", "vm1"]);
+    if !BEFORE_ROUTES.contains(&release) && release != "e9b911c" {
+        continues_its_changes(&cluster);
+        undoes_its_restore(&cluster);
+    }
     if !BEFORE_ROUTES.contains(&release) {
         serves_its_site(&cluster);
         has_its_creators_and_settings(&cluster);

@@ -34,6 +34,18 @@ services:
     deploy: {restart_policy: {condition: none}}
 "#;
 
+/// A service with a route. With `REPLICAS=0`, its version is new and has no replica, so requests fail.
+const UNSERVED_SPEC: &str = r#"
+name: unserved
+services:
+  web:
+    image: roster-hello
+    init: true
+    environment: {REPLICAS: "${REPLICAS}"}
+    x-route: {url: "http://unserved.example", port: 8080}
+    deploy: {replicas: "${REPLICAS}"}
+"#;
+
 /// Collects the path of every field in a document, such as `ps[].cause.message`.
 fn fields(path: &str, value: &Value, found: &mut BTreeSet<String>) {
     found.insert(path.to_owned());
@@ -56,6 +68,34 @@ fn write_site(cluster: &Cluster) -> String {
     let file = cluster.path("site.yaml");
     fs::copy(repository().join("tests/released/stacks/site/compose.yaml"), &file).expect("the directory is ours");
     file.to_string_lossy().into_owned()
+}
+
+/// Deploys [`UNSERVED_SPEC`] without replicas, and waits until `rctl why` shows a failed request.
+fn fail_a_request(cluster: &Cluster) {
+    let file = cluster.path("unserved.yaml");
+    fs::write(&file, UNSERVED_SPEC).expect("the directory is ours");
+    for replicas in ["1", "0"] {
+        let mut apply = cluster.rctl_command(&["apply", "--settle=1s", &file.to_string_lossy()]);
+        let applied = Output::from(apply.env("REPLICAS", replicas).output().expect("rctl starts"));
+        assert_eq!(applied.code, 0, "{applied:?}");
+    }
+    wait::until("a failed request to be listed", || {
+        let mut curl = cluster.netns.command("curl");
+        curl.args([
+            "-sS",
+            "--noproxy",
+            "*",
+            "--max-time",
+            "5",
+            "--connect-to",
+            "::127.0.0.1:",
+            "http://unserved.example/",
+        ]);
+        let response = Output::from(curl.output().expect("curl starts"));
+        let why = cluster.ok(&["why", "unserved/web", "-o", "json"]);
+        let document: Value = serde_json::from_str(&why).expect("JSON");
+        if document["failed_requests"]["causes"][0].is_object() { Ok(()) } else { Err((response, why)) }
+    });
 }
 
 #[test]
@@ -212,6 +252,13 @@ fn json_has_every_field_that_it_had() {
     for service in ["site/db", "site/web", "site/worker"] {
         look(&["inspect", service]);
     }
+    // Features added after e9b911cf: steps before a start, redirects, health warnings and failed requests.
+    let restored = store.replace("/store/compose", "/restored/compose");
+    look(&["plan", &restored]);
+    look(&["config", &restored]);
+    fail_a_request(&cluster);
+    look(&["services", "unserved"]);
+    look(&["why", "unserved/web"]);
     // The exit code depends on the host.
     let check = attempt(&["cluster", "check", "-o", "json", "--skip=disk-sync"]);
     fields("cluster check", &serde_json::from_str(&check.stdout).expect("JSON"), &mut found);
@@ -226,6 +273,7 @@ fn json_has_every_field_that_it_had() {
         (&shards, "SHARDS"),
         (&snapshots, "SNAPSHOTS"),
         (&site, "SITE"),
+        (&restored, "RESTORED"),
     ];
     let unnamed = |field: String| paths.iter().fold(field, |field, (path, name)| field.replace(path, name));
     let found: BTreeSet<String> = found.into_iter().map(unnamed).collect();
@@ -242,7 +290,7 @@ fn json_has_every_field_that_it_had() {
         let missing: Vec<&str> = known.lines().filter(|field| !found.contains(*field)).collect();
         assert!(known.lines().count() > 200 && missing.is_empty(), "of {release}, missing: {missing:#?}");
     }
-    cluster.ok(&["rm", "a"]);
+    cluster.ok(&["rm", "a", "unserved"]);
     cluster.ok(&["rm", "--volumes", "--force", "store", "shards", "plain", "site"]);
     cluster.ok(&["volume", "rm", "outside"]);
     cluster.down();

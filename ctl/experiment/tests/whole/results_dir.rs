@@ -186,6 +186,9 @@ fn released_directories_are_resumed_and_give_the_same_tables() {
         ("f296b78/custom-results", 4),
         ("e9b911c/results", 6),
         ("e9b911c/custom-results", 4),
+        ("a35cdb9/results", 6),
+        ("a35cdb9/custom-results", 4),
+        ("a35cdb9/policy-results", 4),
     ] {
         assert_resumed_with_the_same_tables(directory, runs);
     }
