@@ -1,0 +1,2 @@
+services:
+  web: {image: roster-hello, init: true, stop_grace_period: 1s}

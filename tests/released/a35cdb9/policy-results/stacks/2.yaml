@@ -1,0 +1,26 @@
+name: policy-experiment
+networks:
+  policy-experiment_default:
+    name: policy-experiment_default
+services:
+  web:
+    deploy:
+      mode: replicated
+      replicas: 1
+      restart_policy:
+        condition: any
+      update_config:
+        delay: 0s
+        monitor: 5s
+        order: stop-first
+        parallelism: 1
+    image: roster-hello
+    init: true
+    networks:
+      policy-experiment_default: null
+    stop_grace_period: 1s
+    x-autoscale:
+      down_after: 1m
+      max: 2
+      min: 1
+      requests: "10"
