@@ -7,7 +7,7 @@
 //! * [`convert`]: the conversions between wire messages and the domain types of `roster-model`.
 //!
 //! Guarantees: converting from the wire validates the format, and its errors name the field. Released methods, fields
-//! and enum values never change; `tests/released.rs` compares them with the record of every release.
+//! and enum values never change; `tests/released.rs` compares them with the record of the latest release.
 
 pub mod call;
 pub mod convert;

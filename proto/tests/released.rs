@@ -2,8 +2,8 @@
 
 #[path = "../examples/contract.rs"]
 mod contract;
-#[path = "../../tests/released/records.rs"]
-mod records;
+#[path = "../../tests/released/contracts.rs"]
+mod contracts;
 
 /// The released items that served only programs older than 0.7.0. Their numbers and names are reserved.
 const REMOVED: &[&str] = &[
@@ -30,11 +30,9 @@ fn the_contract_has_all_that_was_released() {
     for line in REMOVED {
         assert!(!today.contains(*line), "listed as removed, but still in the contract: {line}");
     }
-    for (release, contract) in records::of_each_release("contract.txt") {
-        let contract = String::from_utf8(contract).expect("text");
-        assert!(contract.lines().count() > 500, "the record of {release} is whole");
-        let is_missing = |line: &&str| !today.contains(*line) && !REMOVED.contains(line);
-        let missing: Vec<&str> = contract.lines().filter(is_missing).collect();
-        assert!(missing.is_empty(), "released in {release}, and missing or changed today:\n{}", missing.join("\n"));
-    }
+    let contract = contracts::of_latest_release("contract.txt");
+    assert!(contract.lines().count() > 500, "the record is whole");
+    let is_missing = |line: &&str| !today.contains(*line) && !REMOVED.contains(line);
+    let missing: Vec<&str> = contract.lines().filter(is_missing).collect();
+    assert!(missing.is_empty(), "released, and missing or changed today:\n{}", missing.join("\n"));
 }

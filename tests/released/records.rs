@@ -1,4 +1,4 @@
-//! Reads what `make` recorded. Tests of several crates include this file as a module.
+//! Reads the data that `make` recorded. Tests of several crates include this file as a module.
 
 use std::{fs, path::Path};
 

@@ -3,6 +3,8 @@
 mod acknowledged;
 mod chaos;
 mod containers;
+#[path = "../../released/contracts.rs"]
+mod contracts;
 mod debug;
 mod docker_api;
 mod docker_containers;
@@ -35,8 +37,6 @@ mod port_conflicts;
 mod pre_start;
 mod predecessors;
 mod project;
-#[path = "../../released/records.rs"]
-mod records;
 mod released_json;
 mod scaling_signals;
 mod slow_restore;

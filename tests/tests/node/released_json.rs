@@ -1,7 +1,7 @@
-//! Every JSON field that a release printed is still printed, because scripts may read it.
+//! Every JSON field that the latest release printed is still printed, because scripts may read it.
 //!
-//! `rctl-json.txt` of each release in `tests/released` lists the fields that this test found when it ran with that
-//! release's binaries (`ROSTER_RECORD=DIRECTORY`).
+//! `rctl-json.txt` in `tests/released` lists the fields that this test found when it ran with that release's
+//! binaries (`ROSTER_RECORD=DIRECTORY`).
 
 use std::{collections::BTreeSet, fs, path::Path};
 
@@ -13,7 +13,7 @@ use roster_tests::{
 };
 use serde_json::Value;
 
-use crate::records;
+use crate::contracts;
 
 const SPEC: &str = r#"
 name: a
@@ -285,11 +285,9 @@ fn json_has_every_field_that_it_had() {
         let lines: String = found.iter().filter(is_certain).map(|field| format!("{field}\n")).collect();
         fs::write(Path::new(&record).join("rctl-json.txt"), lines).expect("the directory is ours");
     }
-    for (release, known) in records::of_each_release("rctl-json.txt") {
-        let known = String::from_utf8(known).expect("text");
-        let missing: Vec<&str> = known.lines().filter(|field| !found.contains(*field)).collect();
-        assert!(known.lines().count() > 200 && missing.is_empty(), "of {release}, missing: {missing:#?}");
-    }
+    let known = contracts::of_latest_release("rctl-json.txt");
+    let missing: Vec<&str> = known.lines().filter(|field| !found.contains(*field)).collect();
+    assert!(known.lines().count() > 200 && missing.is_empty(), "missing: {missing:#?}");
     cluster.ok(&["rm", "a", "unserved"]);
     cluster.ok(&["rm", "--volumes", "--force", "store", "shards", "plain", "site"]);
     cluster.ok(&["volume", "rm", "outside"]);

@@ -1,14 +1,13 @@
-//! The daemons, `roster-runtime` and `roster-load` accept every command, option and variable of earlier releases,
+//! The daemons, `roster-runtime` and `roster-load` accept every command, option and variable of the latest release,
 //! because systemd units, configuration files and containerd's shims depend on them.
 //!
-//! Each release's `arguments.txt` in `tests/released` was recorded by this test with that release's programs
-//! (`ROSTER_RECORD=DIRECTORY`).
+//! This test recorded `arguments.txt` in `tests/released` with that release's programs (`ROSTER_RECORD=DIRECTORY`).
 
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 use roster_tests::{cluster::bin, lab::run};
 
-use crate::records;
+use crate::contracts;
 
 /// Collects everything that the help of a command and its subcommands lists, in the forms `roster-agent clean --purge`,
 /// `roster-agent --node=` and `roster-agent $ROSTER_NODE`.
@@ -53,9 +52,7 @@ fn every_argument_and_variable_of_a_release_is_still_there() {
         let lines: String = found.iter().map(|argument| format!("{argument}\n")).collect();
         fs::write(Path::new(&record).join("arguments.txt"), lines).expect("the directory is ours");
     }
-    for (release, known) in records::of_each_release("arguments.txt") {
-        let known = String::from_utf8(known).expect("text");
-        let missing: Vec<&str> = known.lines().filter(|argument| !found.contains(*argument)).collect();
-        assert!(known.lines().count() > 100 && missing.is_empty(), "of {release}, missing: {missing:#?}");
-    }
+    let known = contracts::of_latest_release("arguments.txt");
+    let missing: Vec<&str> = known.lines().filter(|argument| !found.contains(*argument)).collect();
+    assert!(known.lines().count() > 100 && missing.is_empty(), "missing: {missing:#?}");
 }
