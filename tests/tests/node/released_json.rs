@@ -136,6 +136,10 @@ fn json_has_every_field_that_it_had() {
         let answer = attempt(&["user", "add", "ann", "--role", "viewer", "--until=2099-01-01", "--save-as", "lab"]);
         if answer.code == 0 { Ok(()) } else { Err(answer) }
     });
+    wait::until("the warning that nothing listens on the published port", || {
+        let services = run(&["services", "-o", "json"]);
+        if services.contains("health_warnings") { Ok(()) } else { Err(services) }
+    });
     run(&["cluster", "set", "trusted-proxies=192.0.2.0/24"]);
     run(&["context", "set", "lab", "--at", "127.0.0.1:7640"]);
     for arguments in [
