@@ -30,7 +30,7 @@ class Shell {
     terminal.attachCustomKeyEventHandler((event) => !(event.key === "Tab" && event.shiftKey));
 
     const session = socket("shell", { task: task.id, tools, failed: hasEnded(task), rows: terminal.rows, columns: terminal.cols });
-    const send = (/** @type {string | Uint8Array} */ data) => session.readyState === WebSocket.OPEN && session.send(data);
+    const send = (/** @type {string | Uint8Array<ArrayBuffer>} */ data) => session.readyState === WebSocket.OPEN && session.send(data);
     session.binaryType = "arraybuffer";
     session.onopen = () => terminal.focus();
     session.onmessage = ({ data }) => {
