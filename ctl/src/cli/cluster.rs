@@ -26,7 +26,7 @@ Examples:
   rctl cluster up lab@vm1 lab@vm2 lab@vm3 lab@vm4      three controllers, an agent on each host
   rctl cluster up --dry-run lab@vm1 lab@vm2
   rctl cluster up --set HTTPS_PROXY=http://proxy.lan:3128 lab@vm1 lab@vm2
-  rctl cluster up --name lab --package roster_0.7.0_amd64.deb root@10.0.0.1
+  rctl cluster up --name lab --package roster_0.8.0_amd64.deb root@10.0.0.1
   rctl cluster up --package ./release lab@vm1          each host gets its file of this release")]
     Up(Up),
 
