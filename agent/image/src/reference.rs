@@ -1,21 +1,16 @@
-//! Image references in Docker's syntax: `[registry/]repository[:tag][@digest]`. No I/O.
+//! The image store's form of the references that [`roster_model::image`] parses. No I/O.
 //!
 //! `busybox` is short for `docker.io/library/busybox:latest`. Names are stored fully qualified and displayed in short
 //! form.
 
 use std::fmt;
 
-use roster_model::image::{DEFAULT_REGISTRY, DEFAULT_TAG, ImageName};
+use roster_model::image::{DEFAULT_REGISTRY, DEFAULT_TAG, ImageName, ImageReference, InvalidReference};
 
 use super::{digest::Digest, error::ImageError};
 
 /// The host that serves Docker Hub. Docker uses the same one, so firewalls allow it.
 const DEFAULT_REGISTRY_HOST: &str = "registry-1.docker.io";
-/// The specification's limits on a tag and on a name with its registry.
-const TAG_LENGTH: usize = 128;
-const NAME_LENGTH: usize = 255;
-/// Minimum length of an image id prefix. A shorter string is treated as a name.
-const ID_PREFIX: usize = 12;
 
 /// An image reference as a user may write it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,56 +41,31 @@ pub(super) enum NameVersion {
 
 impl Reference {
     pub(super) fn parse(text: &str) -> Result<Self, ImageError> {
-        if let Some(hex) = text.strip_prefix("sha256:") {
-            if let Some(id) = Digest::from_hex(hex) {
-                return Ok(Self::Id(id));
+        Ok(match ImageReference::parse(text).map_err(|error| bad(text, error))? {
+            ImageReference::Id(digits) => match Digest::from_hex(digits) {
+                Some(id) => Self::Id(id),
+                None => Self::IdPrefix { digits: digits.to_owned(), name: None },
+            },
+            ImageReference::IdPrefixOrName(name) => {
+                Self::IdPrefix { digits: text.to_owned(), name: Some(Name::from_valid(name)) }
             }
-            if is_id_prefix(hex) {
-                return Ok(Self::IdPrefix { digits: hex.to_owned(), name: None });
-            }
-            return Err(bad(text, "an image id is sha256: and 12 to 64 hexadecimal digits"));
-        }
-        if let Some(id) = Digest::from_hex(text) {
-            return Ok(Self::Id(id));
-        }
-        let name = Name::parse(text);
-        if is_id_prefix(text) {
-            return Ok(Self::IdPrefix { digits: text.to_owned(), name: name.ok() });
-        }
-        name.map(Self::Name)
+            ImageReference::Name(name) => Self::Name(Name::from_valid(name)),
+        })
     }
 }
 
-fn is_id_prefix(text: &str) -> bool {
-    (ID_PREFIX..64).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))
-}
-
 impl Name {
-    /// As in Docker, a tag next to a digest is validated and then dropped, because the digest identifies the image.
     pub(super) fn parse(text: &str) -> Result<Self, ImageError> {
-        if text.is_empty() {
-            return Err(bad(text, "it is empty"));
-        }
-        let name @ ImageName { tag, digest, .. } = ImageName::split(text);
-        let digest = digest.map(str::parse::<Digest>).transpose().map_err(|error| bad(text, &error.to_string()))?;
-        if tag.is_some_and(|tag| !is_tag(tag)) {
-            return Err(bad(text, "a tag has 1 to 128 letters, digits, '_', '.' or '-'"));
-        }
-        let (registry, repository) = (name.registry().to_owned(), name.repository());
-        if !is_registry(&registry) {
-            return Err(bad(text, "its registry is not a host name with an optional port"));
-        }
-        if repository.len() + registry.len() > NAME_LENGTH || !repository.split('/').all(is_component) {
-            return Err(bad(
-                text,
-                "a repository has lower-case letters and digits, with '.', '_' or '-' between them, and '/' between its parts",
-            ));
-        }
-        let version = match digest {
-            Some(digest) => NameVersion::Digest(digest),
-            None => NameVersion::Tag(tag.unwrap_or(DEFAULT_TAG).to_owned()),
+        ImageName::parse(text).map(Self::from_valid).map_err(|error| bad(text, error))
+    }
+
+    /// As in Docker, a tag next to a digest is dropped, because the digest identifies the image.
+    fn from_valid(name: ImageName<'_>) -> Self {
+        let version = match name.digest {
+            Some(digest) => NameVersion::Digest(digest.parse().expect("the name has been validated")),
+            None => NameVersion::Tag(name.tag.unwrap_or(DEFAULT_TAG).to_owned()),
         };
-        Ok(Self { registry, repository, version })
+        Self { registry: name.registry().to_owned(), repository: name.repository(), version }
     }
 
     pub(super) fn with_digest(&self, digest: Digest) -> Self {
@@ -142,47 +112,8 @@ impl fmt::Display for Name {
     }
 }
 
-fn is_tag(tag: &str) -> bool {
-    (1..=TAG_LENGTH).contains(&tag.len())
-        && tag.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-'))
-        && !tag.starts_with(['.', '-'])
-}
-
-pub(super) fn is_registry(registry: &str) -> bool {
-    let (host, port) = match registry.strip_prefix('[') {
-        Some(rest) => match rest.split_once(']') {
-            Some((host, port)) if host.parse::<std::net::Ipv6Addr>().is_ok() => ("v6", port.strip_prefix(':')),
-            _ => return false,
-        },
-        None => match registry.split_once(':') {
-            Some((host, port)) => (host, Some(port)),
-            None => (registry, None),
-        },
-    };
-    let is_label = |label: &str| {
-        !label.is_empty()
-            && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
-            && !label.starts_with('-')
-            && !label.ends_with('-')
-    };
-    host.split('.').all(is_label) && port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port != 0))
-}
-
-/// `[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*`
-pub(super) fn is_component(part: &str) -> bool {
-    let is_plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-    let bytes = part.as_bytes();
-    let (Some(&first), Some(&last)) = (bytes.first(), bytes.last()) else { return false };
-    if !is_plain(first) || !is_plain(last) || !bytes.iter().all(|&b| is_plain(b) || matches!(b, b'.' | b'_' | b'-')) {
-        return false;
-    }
-    bytes
-        .split(|&b| is_plain(b))
-        .all(|separator| matches!(separator, b"" | b"." | b"_" | b"__") || separator.iter().all(|&b| b == b'-'))
-}
-
-fn bad(reference: &str, reason: &str) -> ImageError {
-    ImageError::BadReference { reference: reference.to_owned(), reason: reason.to_owned() }
+fn bad(reference: &str, error: InvalidReference) -> ImageError {
+    ImageError::BadReference { reference: reference.to_owned(), reason: format!("{error} ({})", error.help()) }
 }
 
 #[cfg(test)]
@@ -240,41 +171,9 @@ mod tests {
 
     #[test]
     fn invalid_references_are_refused() {
-        for wrong in [
-            "",
-            ":",
-            "@",
-            "/",
-            "web:",
-            "Web",
-            "web/",
-            "/web",
-            "web//x",
-            "../etc",
-            "a/../b",
-            "web:-x",
-            "web@sha256:12",
-            "web@md5:00",
-            "http://x/y",
-            "x y",
-            "a.b:99999/c",
-            "a.b:x/c",
-            "-a.b/c",
-            "web\0",
-            "a___b",
-            "sha256:12",
-            "a.b/",
-            "[::1/x",
-            "ä",
-            "web:a/b:",
-        ] {
-            assert!(
-                matches!(Reference::parse(wrong), Err(ImageError::BadReference { .. })),
-                "{wrong:?} was taken as {:?}",
-                Reference::parse(wrong)
-            );
+        for wrong in ["", "web@sha256:12", "sha256:12", "a.b:99999/c"] {
+            assert!(matches!(Reference::parse(wrong), Err(ImageError::BadReference { .. })), "{wrong:?}");
         }
-        assert!(Name::parse(&"a/".repeat(200)).is_err());
     }
 
     #[test]

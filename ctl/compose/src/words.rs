@@ -3,7 +3,7 @@
 //! They are validated here so that errors have a location and appear before anything runs. The agent validates again
 //! where necessary.
 
-use roster_model::{image::ImageName, signal};
+use roster_model::{image::ImageReference, signal};
 
 use super::{context::Context, problem::quoted, typos::nearest, units, yaml::Node};
 use crate::{
@@ -15,65 +15,15 @@ use crate::{
 const MAX_HOSTNAME: usize = 64;
 /// Maximum length of a DNS label (RFC 1123 section 2.1, RFC 1035 section 2.3.1).
 const MAX_HOSTNAME_LABEL: usize = 63;
-const MAX_IMAGE_NAME: usize = 512;
-const MAX_TAG: usize = 128;
 
-/// Reads an image name with a tag or digest, or an image ID, by the grammar of the distribution project's `reference`
-/// package.
+/// Reads an image name with a tag or digest, or an image ID.
 pub(super) fn image(context: &mut Context<'_>, node: &Node) -> Option<String> {
     let text = context.word(node, "image")?;
-    if let Err((why, help)) = check_image(text) {
-        context.error(node.span, format!("{} is not a valid image name: {why}", quoted(text))).help(help);
+    if let Err(error) = ImageReference::parse(text) {
+        context.error(node.span, format!("{} is not a valid image name: {error}", quoted(text))).help(error.help());
         return None;
     }
     Some(text.to_owned())
-}
-
-fn check_image(text: &str) -> Result<(), (&'static str, &'static str)> {
-    const FORM: &str = "write name, name:tag or name@sha256:digest, like registry:5000/team/app:1.2";
-    if text.len() > MAX_IMAGE_NAME {
-        return Err(("it is too long", FORM));
-    }
-    let ImageName { path, tag, digest } = match ImageName::split(text) {
-        ImageName { digest: None, .. } if text.starts_with("sha256:") => {
-            ImageName { path: "image", tag: None, digest: Some(text) }
-        }
-        name => name,
-    };
-    if let Some(digest) = digest {
-        let hex = digest.strip_prefix("sha256:").unwrap_or_default();
-        if hex.len() != 64 || !hex.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte)) {
-            return Err(("its digest is malformed", "a digest is sha256: and 64 lower-case hexadecimal digits"));
-        }
-    }
-    if let Some(tag) = tag {
-        let good = !tag.is_empty()
-            && tag.len() <= MAX_TAG
-            && !tag.starts_with(['.', '-'])
-            && tag.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-'));
-        if !good {
-            return Err(("its tag is malformed", "a tag has letters, digits, `_`, `.` and `-`, at most 128 of them"));
-        }
-    }
-    let mut parts: Vec<&str> = path.split('/').collect();
-    // The first component is a registry if it looks like a host. Only it may contain capitals and a port.
-    if parts.len() > 1 && (parts[0].contains(['.', ':']) || parts[0] == "localhost") {
-        let host = parts.remove(0);
-        if host.starts_with(':') || !host.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | ':')) {
-            return Err(("its registry is malformed", FORM));
-        }
-    }
-    for part in parts {
-        if part.chars().any(|c| c.is_ascii_uppercase()) {
-            return Err(("it has upper-case letters", "write it in lower case"));
-        }
-        let edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
-        let inner = part.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-'));
-        if !inner || !edge(part.chars().next()) || !edge(part.chars().next_back()) {
-            return Err(("it has an empty part or a character that is not allowed", FORM));
-        }
-    }
-    Ok(())
 }
 
 /// Reads `user[:group]`. Names are resolved later, from the container's own passwd file.

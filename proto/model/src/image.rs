@@ -1,5 +1,5 @@
-//! The parts of image references and of image configurations that all programs read. The agent's image store validates
-//! both.
+//! Image references, by the grammar of the distribution project's `reference` package, and the parts of image
+//! configurations that all programs read.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,69 @@ pub const DEFAULT_REGISTRY: &str = "docker.io";
 pub const DEFAULT_TAG: &str = "latest";
 /// The namespace of Docker Hub's repositories that are written without one.
 const OFFICIAL: &str = "library/";
+/// The specification's limits on a tag and on a name with its registry.
+const TAG_LENGTH: usize = 128;
+const NAME_LENGTH: usize = 255;
+/// The hexadecimal digits of an image ID or a digest.
+const ID_LENGTH: usize = 64;
+/// Minimum length of an image ID prefix. A shorter string is treated as a name.
+const ID_PREFIX_LENGTH: usize = 12;
+
+/// A valid image reference, as a user may write it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ImageReference<'a> {
+    /// The hexadecimal digits of an image ID, or of a prefix that was written with `sha256:`.
+    Id(&'a str),
+    /// 12 to 63 hexadecimal digits, which are a name if no image ID begins with them.
+    IdPrefixOrName(ImageName<'a>),
+    Name(ImageName<'a>),
+}
+
+impl<'a> ImageReference<'a> {
+    pub fn parse(text: &'a str) -> Result<Self, InvalidReference> {
+        let is_id_or_prefix = |digits: &str| (ID_PREFIX_LENGTH..=ID_LENGTH).contains(&digits.len()) && is_hex(digits);
+        match text.strip_prefix("sha256:") {
+            Some(digits) if is_id_or_prefix(digits) => Ok(Self::Id(digits)),
+            Some(_) => Err(InvalidReference::Id),
+            None if !is_id_or_prefix(text) => ImageName::parse(text).map(Self::Name),
+            None if text.len() == ID_LENGTH => Ok(Self::Id(text)),
+            None => ImageName::parse(text).map(Self::IdPrefixOrName),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidReference {
+    #[error("its ID is malformed")]
+    Id,
+    #[error("its digest is malformed")]
+    Digest,
+    #[error("its tag is malformed")]
+    Tag,
+    #[error("its registry is malformed")]
+    Registry,
+    #[error("it is too long")]
+    Length,
+    #[error("it has upper-case letters")]
+    UpperCase,
+    #[error("it has an empty part or a character that is not allowed")]
+    Repository,
+}
+
+impl InvalidReference {
+    /// What to write instead.
+    pub fn help(self) -> &'static str {
+        match self {
+            Self::Id => "an image ID is sha256: and 12 to 64 lower-case hexadecimal digits",
+            Self::Digest => "a digest is sha256: and 64 lower-case hexadecimal digits",
+            Self::Tag => "a tag has letters, digits, `_`, `.` and `-`, at most 128 of them",
+            Self::Registry => "a registry is a host name or an IP address, with an optional port from 1 to 65535",
+            Self::Length => "a name has at most 255 characters, with its registry",
+            Self::UpperCase => "write it in lower case",
+            Self::Repository => "write name, name:tag or name@sha256:digest, like registry:5000/team/app:1.2",
+        }
+    }
+}
 
 /// `[registry/]repository[:tag][@digest]`, as it was written. `busybox` is short for `docker.io/library/busybox:latest`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +83,27 @@ pub struct ImageName<'a> {
 }
 
 impl<'a> ImageName<'a> {
-    /// Accepts any text.
+    pub fn parse(text: &'a str) -> Result<Self, InvalidReference> {
+        let name = Self::split(text);
+        let (registry, repository) = (name.registry(), name.repository());
+        if name.digest.is_some_and(|digest| !is_digest(digest)) {
+            Err(InvalidReference::Digest)
+        } else if name.tag.is_some_and(|tag| !is_tag(tag)) {
+            Err(InvalidReference::Tag)
+        } else if !is_registry(registry) {
+            Err(InvalidReference::Registry)
+        } else if registry.len() + repository.len() > NAME_LENGTH {
+            Err(InvalidReference::Length)
+        } else if repository.contains(|c: char| c.is_ascii_uppercase()) {
+            Err(InvalidReference::UpperCase)
+        } else if !repository.split('/').all(is_component) {
+            Err(InvalidReference::Repository)
+        } else {
+            Ok(name)
+        }
+    }
+
+    /// Accepts any text, because a stored spec may have a reference that [`Self::parse`] rejects.
     pub fn split(text: &'a str) -> Self {
         let (rest, digest) = text.split_once('@').map_or((text, None), |(rest, digest)| (rest, Some(digest)));
         match rest.rsplit_once(':') {
@@ -73,6 +156,54 @@ impl<'a> ImageName<'a> {
     pub fn pinned(&self, digest: &str) -> String {
         format!("{}:{}@{digest}", self.path, self.tag.unwrap_or(DEFAULT_TAG))
     }
+}
+
+fn is_hex(digits: &str) -> bool {
+    digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+fn is_digest(digest: &str) -> bool {
+    digest.strip_prefix("sha256:").is_some_and(|digits| digits.len() == ID_LENGTH && is_hex(digits))
+}
+
+fn is_tag(tag: &str) -> bool {
+    (1..=TAG_LENGTH).contains(&tag.len())
+        && tag.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-'))
+        && !tag.starts_with(['.', '-'])
+}
+
+/// A host name or an IP address, with an optional port.
+pub fn is_registry(registry: &str) -> bool {
+    let (host, port) = match registry.strip_prefix('[') {
+        Some(rest) => match rest.split_once(']') {
+            Some((host, port)) if host.parse::<std::net::Ipv6Addr>().is_ok() => ("v6", port.strip_prefix(':')),
+            _ => return false,
+        },
+        None => match registry.split_once(':') {
+            Some((host, port)) => (host, Some(port)),
+            None => (registry, None),
+        },
+    };
+    let is_label = |label: &str| {
+        !label.is_empty()
+            && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
+            && !label.starts_with('-')
+            && !label.ends_with('-')
+    };
+    host.split('.').all(is_label) && port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port != 0))
+}
+
+/// One part of a repository's name: `[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*`
+pub fn is_component(part: &str) -> bool {
+    let is_plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
+    let bytes = part.as_bytes();
+    let (Some(&first), Some(&last)) = (bytes.first(), bytes.last()) else { return false };
+    if !is_plain(first) || !is_plain(last) || !bytes.iter().all(|&b| is_plain(b) || matches!(b, b'.' | b'_' | b'-')) {
+        return false;
+    }
+    bytes
+        .split(|&b| is_plain(b))
+        .all(|separator| matches!(separator, b"" | b"." | b"_" | b"__") || separator.iter().all(|&b| b == b'-'))
 }
 
 /// What an image's configuration declares.
@@ -131,6 +262,41 @@ mod tests {
             let name = ImageName::split(text);
             assert_eq!((name.registry(), &*name.repository(), &*name.familiar()), (registry, repository, familiar));
         }
+    }
+
+    #[test]
+    fn invalid_references_are_refused() {
+        for wrong in [
+            "",
+            ":",
+            "@",
+            "/",
+            "web:",
+            "Web",
+            "web/",
+            "/web",
+            "web//x",
+            "../etc",
+            "a/../b",
+            "web:-x",
+            "web@sha256:12",
+            "web@md5:00",
+            "http://x/y",
+            "x y",
+            "a.b:99999/c",
+            "a.b:x/c",
+            "-a.b/c",
+            "web\0",
+            "a___b",
+            "sha256:12",
+            "a.b/",
+            "[::1/x",
+            "ä",
+            "web:a/b:",
+        ] {
+            assert!(ImageReference::parse(wrong).is_err(), "{wrong:?}");
+        }
+        assert_eq!(ImageName::parse(&format!("{}a", "a/".repeat(200))), Err(InvalidReference::Length));
     }
 
     #[test]

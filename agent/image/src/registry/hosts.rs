@@ -4,10 +4,11 @@ use std::{collections::BTreeSet, path::PathBuf, str::FromStr};
 
 use reqwest::{ClientBuilder, Url};
 use roster_model::image::DEFAULT_REGISTRY;
+use roster_model::image::{is_component, is_registry};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 
 use super::tls;
-use crate::reference::{Name, is_component, is_registry};
+use crate::reference::Name;
 
 #[derive(Clone, Debug, Default)]
 pub struct RegistryConfig {

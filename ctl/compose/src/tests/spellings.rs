@@ -145,3 +145,18 @@ fn what_config_prints_reads_back_as_the_same() {
         assert_eq!(second.document, first.document, "{text}");
     }
 }
+
+#[test]
+fn image_references_are_validated_as_the_agent_validates_them() {
+    let file = |image: &str| format!("services:\n  a: {{image: \"{image}\"}}\n");
+    for image in ["[fd00::1]:5000/app:1", "Registry/app", "sha256:0123456789ab"] {
+        let (stack, _) = super::read_with(&file(image), &[]).unwrap_or_else(|problems| panic!("{problems}"));
+        assert_eq!(stack.services.into_values().next().expect("one service").task.image, image);
+    }
+    for (image, reason) in [
+        ("reg.test:99999/a..b:1", "its registry is malformed"),
+        ("reg.test:5000/a..b:1", "it has an empty part or a character that is not allowed"),
+    ] {
+        assert_eq!(output(&file(image)), [format!("{image:?} is not a valid image name: {reason}")]);
+    }
+}
