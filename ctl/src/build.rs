@@ -314,7 +314,7 @@ fn with_lowercase_fallback(file: PathBuf) -> PathBuf {
 }
 
 pub fn text_of(file: &Path, bytes: Vec<u8>) -> Result<String, Error> {
-    roster_dockerfile::decode(bytes).map_err(|problem| Error::Refused(format!("{}: {problem}", file.display())))
+    roster_dockerfile::decode(&bytes).map_err(|problem| Error::Refused(format!("{}: {problem}", file.display())))
 }
 
 #[cfg(test)]

@@ -146,7 +146,8 @@ fn prepared(
         check_platform(&wanted, &platform)?;
     }
     Building::check_names(&order.names)?;
-    let file = roster_dockerfile::parse(&order.dockerfile)?;
+    // rctl 0.7.0 sends a Dockerfile with its byte order mark.
+    let file = roster_dockerfile::parse(&roster_dockerfile::decode(order.dockerfile.as_bytes())?)?;
     if let Some(syntax) = file.directives.syntax.as_ref().filter(|syntax| !is_standard_syntax(syntax)) {
         return Err(BuildError::UnsupportedSyntax(syntax.clone()).into());
     }

@@ -277,7 +277,8 @@ mod tests {
     fn read(text: &str) -> (BTreeMap<String, String>, Vec<String>) {
         let mut diagnostics = Diagnostics::default();
         let outside = |name: &str| (name == "OUTSIDE").then_some("outside");
-        let values = parse(&Source::new(".env", text), &outside, &mut diagnostics);
+        let source = crate::files::source(".env".to_owned(), Ok(text.into()), &mut diagnostics).expect("valid text");
+        let values = parse(&source, &outside, &mut diagnostics);
         let found = match diagnostics.finish(Some(())) {
             Ok((_, warnings)) => warnings,
             Err(problems) => problems.found,

@@ -25,7 +25,7 @@ pub(super) fn spec(path: &Path, diagnostics: &mut Diagnostics) -> Option<Source>
     source(path.display().to_string(), bytes(path), diagnostics)
 }
 
-/// Checks that the data is UTF-8 text within the size limit.
+/// Checks the size limit, and decodes the data as UTF-8 or, after a byte order mark for it, UTF-16.
 pub(super) fn source(name: String, read: io::Result<Vec<u8>>, diagnostics: &mut Diagnostics) -> Option<Source> {
     let bytes = match read {
         Ok(bytes) => bytes,
@@ -44,17 +44,15 @@ pub(super) fn source(name: String, read: io::Result<Vec<u8>>, diagnostics: &mut 
             .help("this is too large for a Compose file: check the path, or split it into several stacks");
         return None;
     }
-    match String::from_utf8(bytes) {
-        Ok(text) => Some(Source::new(name, &text)),
-        Err(error) => {
-            let before = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-            let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-            diagnostics
-                .general(format!("{name} is not valid UTF-8 (line {line})"))
-                .help("save the file in UTF-8 encoding");
-            None
-        }
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
+    if is_malformed {
+        let line = text.chars().take_while(|c| *c != char::REPLACEMENT_CHARACTER).filter(|c| *c == '\n').count() + 1;
+        diagnostics
+            .general(format!("{name} is not valid {} (line {line})", encoding.name()))
+            .help("save the file in UTF-8 encoding");
+        return None;
     }
+    Some(Source::new(name, &text))
 }
 
 /// Reads a file, up to one byte over the size limit.

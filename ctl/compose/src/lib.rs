@@ -248,7 +248,8 @@ pub fn quoted_word(word: &str) -> String {
 /// Parses any YAML into plain data, reporting errors in the same format as for a Compose file.
 pub fn document(name: &str, text: &str) -> Result<serde_json::Value, Problems> {
     let mut diagnostics = Diagnostics::default();
-    let root = yaml::parse(&Source::new(name, text), yaml::EMPTY_HELP, &mut diagnostics);
+    let source = files::source(name.to_owned(), Ok(text.into()), &mut diagnostics);
+    let root = source.and_then(|source| yaml::parse(&source, yaml::EMPTY_HELP, &mut diagnostics));
     let (root, _) = diagnostics.finish(root)?;
     Ok(json::value(&root))
 }

@@ -33,7 +33,7 @@ impl Document {
     /// `if_empty` is the hint for a file without content.
     ///
     /// # Errors
-    /// The file is unreadable, too large, or not UTF-8.
+    /// The file is unreadable, too large, or not valid UTF-8 or UTF-16.
     pub fn open(path: &Path, if_empty: &'static str) -> Result<Self, Problems> {
         let mut diagnostics = Diagnostics::default();
         let source = files::spec(path, &mut diagnostics);

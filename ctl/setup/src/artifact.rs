@@ -47,12 +47,12 @@ impl Artifact {
 /// The artifacts in the output of sha256sum(1), each with its checksum. Lines about other files are left out.
 pub(crate) fn listed(checksums: &[u8]) -> Vec<(Artifact, String)> {
     let entry = |line: &str| {
-        let (checksum, name) = line.trim_start_matches('\u{feff}').trim().split_once(char::is_whitespace)?;
+        let (checksum, name) = line.trim().split_once(char::is_whitespace)?;
         let name = name.trim_start().trim_start_matches('*').trim_start_matches("./");
         let is_checksum = checksum.len() == 64 && checksum.chars().all(|c| c.is_ascii_hexdigit());
         Some((Artifact::parse(name).filter(|_| is_checksum)?, checksum.to_ascii_lowercase()))
     };
-    String::from_utf8_lossy(checksums).split(['\r', '\n']).filter_map(entry).collect()
+    encoding_rs::UTF_8.decode(checksums).0.split(['\r', '\n']).filter_map(entry).collect()
 }
 
 /// The newest artifact for the architecture, in the first of the formats in which there is one.

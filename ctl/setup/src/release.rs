@@ -167,7 +167,7 @@ impl Release {
         let listed = artifact::listed(&data.map_err(|error| Error::Usage(format!("{error}\n{hint}")))?);
         if listed.is_empty() {
             let location = self.location(CHECKSUMS);
-            return Err(Error::Usage(format!("{location} lists no package of Roster in UTF-8\n{hint}")));
+            return Err(Error::Usage(format!("{location} lists no package of Roster\n{hint}")));
         }
         Ok(listed)
     }

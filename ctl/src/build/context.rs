@@ -52,13 +52,13 @@ impl Context {
             PathBuf::from(name)
         });
         for file in beside.into_iter().chain([directory.join(".dockerignore")]) {
-            let text = match input::read_file(&file, MAX_IGNORE_BYTES) {
-                Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+            let content = match input::read_file(&file, MAX_IGNORE_BYTES) {
+                Ok(content) => content,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 Err(error) => return Err(Error::io(format!("cannot read {}", file.display()), error)),
             };
             let ignore =
-                Ignore::parse(&text).map_err(|problem| Error::Refused(format!("{}: {problem}", file.display())))?;
+                Ignore::parse(content).map_err(|problem| Error::Refused(format!("{}: {problem}", file.display())))?;
             return Ok(Self { directory: directory.to_owned(), ignore });
         }
         Ok(Self { directory: directory.to_owned(), ignore: Ignore::default() })

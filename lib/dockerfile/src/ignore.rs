@@ -36,8 +36,9 @@ enum Piece {
 
 impl Ignore {
     /// Parses a `.dockerignore` file. Errors carry a 1-based line number.
-    pub fn parse(text: &str) -> Result<Self, Problem> {
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    pub fn parse(content: impl AsRef<[u8]>) -> Result<Self, Problem> {
+        // Invalid bytes are replaced as in the paths that the patterns are matched against.
+        let (text, ..) = encoding_rs::UTF_8.decode(content.as_ref());
         let mut rules = Vec::new();
         for (line, number) in text.lines().flat_map(|line| line.split('\r')).zip(1..) {
             if line.starts_with('#') || line.trim().is_empty() {

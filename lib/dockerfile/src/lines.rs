@@ -31,7 +31,6 @@ pub(crate) struct Statement {
 }
 
 pub(crate) fn read(text: &str) -> Result<(Directives, Vec<Statement>), Problem> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if text.trim_end().contains('\r') && !text.trim_end().contains('\n') {
         return Err(Problem::new(1, ProblemKind::LineEndings));
     }

@@ -20,19 +20,20 @@ pub struct Dockerfile {
     pub stages: Vec<Stage>,
 }
 
-/// The text of a Dockerfile. Bytes that are not UTF-8 are allowed in comments, where they have no effect.
-pub fn decode(bytes: Vec<u8>) -> Result<String, Problem> {
-    let text = match String::from_utf8(bytes) {
-        Ok(text) => return Ok(text),
-        Err(error) => String::from_utf8_lossy(error.as_bytes()).into_owned(),
-    };
+/// Decodes a Dockerfile as UTF-8 or, after a byte order mark for it, UTF-16. Invalid bytes are allowed in comments,
+/// where they have no effect.
+pub fn decode(bytes: &[u8]) -> Result<String, Problem> {
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    if !is_malformed {
+        return Ok(text.into_owned());
+    }
     let is_damaged = |text: &str| text.contains(char::REPLACEMENT_CHARACTER);
     for statement in lines::read(&text)?.1 {
         if is_damaged(&statement.text) || statement.heredocs.iter().any(|heredoc| is_damaged(&heredoc.content)) {
             return Err(Problem::new(statement.line, ProblemKind::NotUtf8));
         }
     }
-    Ok(text)
+    Ok(text.into_owned())
 }
 
 pub fn parse(text: &str) -> Result<Dockerfile, Problem> {

@@ -66,10 +66,9 @@ impl RegistryConfig {
     pub fn trusting(mut self, files: &[PathBuf]) -> Result<Self, RegistryCaError> {
         for path in files {
             let bad = |problem| RegistryCaError { path: path.clone(), problem };
-            let text = std::fs::read(path).map_err(|error| bad(format!("cannot read it: {error}")))?;
-            match CertificateDer::pem_slice_iter(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text))
-                .collect::<Result<Vec<_>, _>>()
-            {
+            let bytes = std::fs::read(path).map_err(|error| bad(format!("cannot read it: {error}")))?;
+            let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
+            match CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>() {
                 Ok(found) if !found.is_empty() => self.authorities.extend(found),
                 _ => return Err(bad("it must hold certificates as PEM (-----BEGIN CERTIFICATE-----)".to_owned())),
             }

@@ -160,3 +160,23 @@ fn image_references_are_validated_as_the_agent_validates_them() {
         assert_eq!(output(&file(image)), [format!("{image:?} is not a valid image name: {reason}")]);
     }
 }
+
+#[test]
+fn a_byte_order_mark_selects_the_encoding() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let read = |bytes: &[u8]| {
+        std::fs::write(&file, bytes).expect("written");
+        load(&[file.path()], &Options::default()).map(|loaded| loaded.stack).map_err(|problems| problems.to_string())
+    };
+    let text = "name: t\nservices:\n  a: {image: x, environment: {CITY: Zürich}}\n";
+    let expected = read(text.as_bytes()).expect("a valid file");
+    let marked = format!("\u{feff}{text}");
+    let little_endian: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let big_endian: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+    for bytes in [marked.as_bytes(), &little_endian, &big_endian] {
+        assert_eq!(read(bytes).as_ref(), Ok(&expected));
+    }
+    let lone_surrogate = 0xd800_u16.to_le_bytes();
+    let error = read(&[&little_endian[..], &lone_surrogate].concat()).expect_err("invalid UTF-16");
+    assert!(error.contains("is not valid UTF-16LE (line 4)"), "{error}");
+}

@@ -181,9 +181,13 @@ faults: [{at: 1s, drain: vm1}]
 }
 
 #[test]
-fn other_encodings_and_empty_files_are_refused() {
+fn utf16_is_read() {
     let utf16: Vec<u8> = format!("\u{feff}{WHOLE}").encode_utf16().flat_map(u16::to_le_bytes).collect();
-    assert!(open(utf16).unwrap_err().contains("save the file in UTF-8"));
+    assert_eq!(open(utf16).unwrap().0.text, WHOLE);
+}
+
+#[test]
+fn other_encodings_and_empty_files_are_refused() {
     assert!(open(b"spec: a.yaml\r\n# caf\xe9\r\n").unwrap_err().contains("not valid UTF-8 (line 2)"));
     assert!(open("# nothing\n").unwrap_err().contains("needs `spec` and `load`"));
 }

@@ -146,9 +146,8 @@ fn read_token(file: &Path, role: Role) -> Result<Token, Error> {
         if file == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(file).map_err(unreadable)?) };
     let mut data = Vec::new();
     source.take(MAX_TOKEN_FILE).read_to_end(&mut data).map_err(unreadable)?;
-    // A token is printable ASCII. This drops a byte order mark, and the other half of UTF-16.
-    data.retain(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
-    let text = String::from_utf8_lossy(&data);
+    // Invalid bytes do not matter around a token, and make a token itself invalid.
+    let (text, ..) = encoding_rs::UTF_8.decode(&data);
     let tokens = text.split_whitespace().filter_map(|word| word.parse::<Token>().ok());
     // The whole text comes first, because a token may be wrapped over several lines.
     let whole = text.split_whitespace().collect::<String>().parse::<Token>();

@@ -79,11 +79,20 @@ fn an_empty_command_list_does_nothing() {
 }
 
 #[test]
+fn a_byte_order_mark_selects_the_encoding() {
+    let marked = "\u{feff}FROM a\n";
+    let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [marked.as_bytes(), &utf16] {
+        assert_eq!(decode(bytes).unwrap(), "FROM a\n");
+    }
+}
+
+#[test]
 fn other_encodings_are_allowed_only_in_comments() {
-    let text = decode(b"FROM a\n# caf\xe9\nRUN x\n".to_vec()).unwrap();
+    let text = decode(b"FROM a\n# caf\xe9\nRUN x\n").unwrap();
     assert_eq!(last_run(&text, &[]).args, ["/bin/sh", "-c", "x"]);
     for bytes in [&b"FROM a\nRUN echo caf\xe9"[..], b"FROM a\nCOPY <<E /a\n# caf\xe9\nE"] {
-        let problem = decode(bytes.to_vec()).unwrap_err().to_string();
+        let problem = decode(bytes).unwrap_err().to_string();
         assert!(problem.starts_with("line 2: the instruction is not valid UTF-8"), "{problem}");
     }
 }

@@ -61,18 +61,20 @@ pub struct Content(pub Bytes);
 
 impl Content {
     /// The value of the variable `name`: the text without one final line ending. The error says why there is none.
-    pub fn as_variable(&self, name: &str) -> Result<&str, &'static str> {
+    pub fn as_variable(&self, name: &str) -> Result<String, &'static str> {
         /// The kernel's limit for `NAME=VALUE` with its final NUL: execve(2).
         const MAX_ARG_STRLEN: usize = 128 << 10;
-        let text = std::str::from_utf8(&self.0).map_err(|_| "it is not UTF-8 text")?;
+        let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&self.0);
+        if is_malformed {
+            return Err("it is not UTF-8 text");
+        }
         if text.contains('\0') {
             return Err("it contains a NUL byte");
         }
         if name.len() + text.len() + 2 > MAX_ARG_STRLEN {
             return Err("it is larger than 128 KiB");
         }
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        Ok(text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(text))
+        Ok(text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(&text).to_owned())
     }
 }
 

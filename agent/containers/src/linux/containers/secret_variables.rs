@@ -22,7 +22,7 @@ pub(super) fn add(spec: &mut Spec, mounts: &[FileMount], files: &[(PathBuf, Path
             cause: Cause::Impossible { what: format!("setting {name} to the {file}"), reason: reason.to_owned() },
             transient: false,
         })?;
-        set(spec, name, Some(value));
+        set(spec, name, Some(&value));
         spec.annotations_mut().get_or_insert_default().insert(format!("{ANNOTATION}{name}"), String::new());
     }
     Ok(())
