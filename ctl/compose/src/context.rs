@@ -7,10 +7,11 @@ use std::{
     collections::HashSet,
     fmt::{self, Write as _},
     ops::RangeInclusive,
-    path::{Component, Path, PathBuf},
+    path::{Path, PathBuf},
     time::Duration,
 };
 
+use path_clean::clean;
 use roster_model::spec::rules::RuleError;
 
 use super::{
@@ -368,7 +369,7 @@ impl<'a> Context<'a> {
             }
             None => self.source.of(span).directory.join(text),
         };
-        Some(clean(&path))
+        Some(clean(path))
     }
 
     /// `KEY=VALUE` lists and `KEY: VALUE` mappings. A value is `None` when only the key is written.
@@ -428,19 +429,4 @@ pub(super) fn one_of<'c>(choices: impl Iterator<Item = &'c str>) -> String {
         let _ = write!(help, "{} {choice}", if index == 0 { "" } else { "," });
     }
     help
-}
-
-/// Removes `.`, `..` and repeated slashes lexically, without accessing the file system.
-pub(super) fn clean(path: &Path) -> PathBuf {
-    let mut out = PathBuf::new();
-    for component in path.components() {
-        match component {
-            Component::ParentDir => {
-                out.pop();
-            }
-            Component::CurDir => {}
-            component => out.push(component),
-        }
-    }
-    out
 }

@@ -7,11 +7,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use path_clean::clean;
 use roster_model::collect::CollectBTree;
 
 use super::{
     Options,
-    context::{Context, Fields, clean},
+    context::{Context, Fields},
     env_file, files,
     interpolate::Lookup,
     keys::ENV_FILE,
@@ -149,7 +150,7 @@ fn load(context: &mut Context<'_>, file: &EnvFile, known: Lookup<'_>) -> BTreeMa
 /// The `.env` file in the project directory, if any. A directory of that name is a Python virtual environment and is
 /// ignored.
 pub(super) fn beside(directory: &Path) -> Option<PathBuf> {
-    let path = clean(&directory.join(".env"));
+    let path = clean(directory.join(".env"));
     match fs::metadata(&path) {
         Ok(found) => (!found.is_dir()).then_some(path),
         // Any other error is reported when the file is read.

@@ -277,7 +277,7 @@ fn given(files: &[impl AsRef<Path>], options: &Options, diagnostics: &mut Diagno
     let is_stdin = |path: &Path| path == Path::new("-");
     let first = paths.iter().find(|path| !is_stdin(path)).and_then(|path| path.parent()).unwrap_or(Path::new(""));
     let directory = match std::path::absolute(Path::new(".").join(first)) {
-        Ok(directory) => context::clean(&directory),
+        Ok(directory) => path_clean::clean(directory),
         Err(error) => {
             diagnostics
                 .general(format!("cannot determine the directory of the Compose file: {error}"))
@@ -290,7 +290,7 @@ fn given(files: &[impl AsRef<Path>], options: &Options, diagnostics: &mut Diagno
         .map(|path| match is_stdin(path) {
             true => Some((files::standard_input(diagnostics)?, None)),
             false => {
-                let absolute = std::path::absolute(path).ok().map(|path| context::clean(&path));
+                let absolute = std::path::absolute(path).ok().map(path_clean::clean);
                 Some((files::spec(path, diagnostics)?, absolute))
             }
         })

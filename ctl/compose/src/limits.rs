@@ -2,10 +2,11 @@
 
 use std::{collections::BTreeMap, ops::RangeInclusive, path::PathBuf};
 
+use path_clean::clean;
 use roster_model::spec::{BlockIo, Controls, MemorySwap, Resources, rules};
 
 use super::{
-    context::{Context, Fields, clean},
+    context::{Context, Fields},
     deploy,
     keys::{BLKIO, BLKIO_RATE, BLKIO_WEIGHT, STORAGE_OPT, Section},
     problem::quoted,
@@ -196,7 +197,7 @@ fn by_device<T>(
             continue;
         };
         let Some(text) = context.text(path, "path") else { continue };
-        let device = if text.starts_with('/') { clean(text.as_ref()) } else { text.into() };
+        let device = if text.starts_with('/') { clean(text) } else { text.into() };
         let checked = context.fit(path.span, rules::host_path(&device));
         if let (Some(value), Some(())) = (read(context, value, value_key), checked)
             && all.insert(device, value).is_some()

@@ -8,10 +8,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use path_clean::clean;
 use roster_model::spec::{Mount, Propagation, TmpfsOptions, docker_api, is_socket_name, sent_files};
 
 use super::{
-    context::{Context, Fields, clean},
+    context::{Context, Fields},
     deploy,
     keys::{BIND, TMPFS, VOLUME, VOLUME_OPTIONS},
     problem::{Span, quoted},
@@ -122,7 +123,7 @@ fn target(context: &mut Context<'_>, text: &str, span: Span) -> Option<PathBuf> 
             .help("begin it with `/`");
         return None;
     }
-    let path = clean(Path::new(text));
+    let path = clean(text);
     if path == Path::new("/") || path.starts_with("/proc") {
         let message = format!("nothing can be mounted at {} in a container", path.display());
         context.error(span, message).help("mount it at a path of its own, like /data");
@@ -321,8 +322,8 @@ fn long_volume(context: &mut Context<'_>, fields: &Fields<'_>, to: Option<PathBu
 /// Reads `subpath`, a directory within the volume.
 fn directory(context: &mut Context<'_>, node: &Node) -> Option<PathBuf> {
     let text = context.word(node, "subpath")?;
-    let path = clean(Path::new(text));
-    if text.starts_with('/') || text.split('/').any(|part| part == "..") || path.as_os_str().is_empty() {
+    let path = clean(text);
+    if text.starts_with('/') || text.split('/').any(|part| part == "..") || path == Path::new(".") {
         let message = format!("`subpath` must be a directory inside the volume, {} is not", quoted(text));
         context.error(node.span, message).help("write a path relative to the volume's root, as in `web/uploads`");
         return None;

@@ -12,8 +12,9 @@ pub use super::{
     yaml::{Entry, Node, Value},
 };
 
+use path_clean::clean;
+
 use super::{
-    context::clean,
     files,
     problem::{Diagnostics, Problem, Problems, Source},
     sources::Sources,

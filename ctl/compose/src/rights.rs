@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 
+use path_clean::clean;
 use roster_model::{
     collect::CollectBTree,
     id::ServiceName,
@@ -11,7 +12,7 @@ use roster_model::{
 };
 
 use super::{
-    context::{Context, Fields, clean},
+    context::{Context, Fields},
     files, gpus,
     keys::DEVICE,
     problem::{Span, quoted},
@@ -208,7 +209,7 @@ fn device(context: &mut Context<'_>, node: &Node) -> Option<Device> {
             (source.to_owned(), target.to_owned(), access.to_owned())
         }
     };
-    let path = |text: &str| -> PathBuf { if text.starts_with('/') { clean(text.as_ref()) } else { text.into() } };
+    let path = |text: &str| -> PathBuf { if text.starts_with('/') { clean(text) } else { text.into() } };
     let (source, target) = (path(&source), path(&target));
     for path in [&source, &target] {
         context.fit(node.span, rules::host_path(path))?;

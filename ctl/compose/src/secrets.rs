@@ -10,6 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use path_clean::clean;
 use roster_model::{
     collect::CollectBTree,
     id::{FileName, ServiceName, StackName},
@@ -18,7 +19,7 @@ use roster_model::{
 
 use crate::{
     Builds, build,
-    context::{Context, Fields, clean},
+    context::{Context, Fields},
     files, http,
     keys::{FILE, FILE_MOUNT},
     problem::{Span, quoted},
@@ -140,7 +141,7 @@ fn check_variables(context: &mut Context<'_>, span: Span, task: &TaskSpec, sourc
 
 fn target(context: &mut Context<'_>, kind: FileKind, node: &Node) -> Option<PathBuf> {
     let text = context.word(node, "target")?;
-    let path = clean(&base_dir(kind).join(text));
+    let path = clean(base_dir(kind).join(text));
     if text.ends_with('/') || path.file_name().is_none() || path.starts_with("/proc") {
         let message = format!("{} is not a valid file path in a container", quoted(text));
         context.error(node.span, message).help("write a file's path, like /etc/app.conf");

@@ -410,7 +410,7 @@ impl StageBuilder<'_> {
             (None, MountKind::Bind) => Some(Source::Context),
             (None, _) => None,
         };
-        Ok(RunMount { kind, target, from, source: clean(&format!("/{source}")), read_only })
+        Ok(RunMount { kind, target, from, source: clean(&source), read_only })
     }
 
     fn copy(&self, copy: &Copy, adds: bool) -> Result<CopyStep, ProblemKind> {
@@ -453,15 +453,7 @@ impl StageBuilder<'_> {
 
 /// An absolute path without empty parts, `.` and `..`.
 fn clean(path: &str) -> String {
-    let mut names: Vec<&str> = Vec::new();
-    for name in path.split('/') {
-        match name {
-            "" | "." => {}
-            ".." => _ = names.pop(),
-            name => names.push(name),
-        }
-    }
-    format!("/{}", names.join("/"))
+    path_clean::clean(format!("/{path}")).to_string_lossy().into_owned()
 }
 
 /// `80`, `53/udp`, `8000-8010`.
