@@ -63,9 +63,10 @@ struct Stat {
 impl Stat {
     fn read(pid: u32) -> io::Result<Self> {
         // Preallocate, or the line is read in many small pieces.
-        let mut text = String::with_capacity(1024);
-        File::open(format!("/proc/{pid}/stat"))?.read_to_string(&mut text)?;
-        Self::parse(&text)
+        let mut line = Vec::with_capacity(1024);
+        File::open(format!("/proc/{pid}/stat"))?.read_to_end(&mut line)?;
+        // The process's name need not be UTF-8.
+        Self::parse(&String::from_utf8_lossy(&line))
             .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("cannot parse /proc/{pid}/stat")))
     }
 
@@ -88,6 +89,16 @@ mod tests {
         let text = "12 (a) R 1 (b) S 1 12 12 0 -1 4194560 1 0 0 0 0 0 0 0 20 0 1 0 98765 0 0";
         let stat = Stat::parse(text).expect("a whole line");
         assert_eq!((stat.state, stat.flags, stat.start), ('S', 4_194_560, 98765));
+    }
+
+    #[test]
+    fn a_process_name_need_not_be_utf8() {
+        let check = || {
+            sys::set_process_name(c"caf\xe9").expect("a new name");
+            let thread = u32::try_from(nix::unistd::gettid().as_raw()).expect("a pid");
+            assert!(Identity::of(thread).expect("own stat").is_running());
+        };
+        std::thread::spawn(check).join().expect("no panic");
     }
 
     #[test]

@@ -62,7 +62,8 @@ pub(super) fn all(seen: &Seen) -> io::Result<(Vec<Process>, usize)> {
 /// Reads one process. `None` if it has exited.
 fn one(seen: &Seen, pid: u32) -> Option<Process> {
     let stat = Stat::parse(&fs::read(format!("/proc/{pid}/stat")).ok()?)?;
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    // The status has the process's name, which need not be UTF-8.
+    let status = String::from_utf8_lossy_owned(fs::read(format!("/proc/{pid}/status")).ok()?);
     let numbers = |key: &str| status.lines().find_map(|line| line.strip_prefix(key)).map(str::split_whitespace);
     let number = |key: &str, at: usize| numbers(key)?.nth(at)?.parse().ok();
     // NSpid lists the PID in each namespace from ours inward. Namespaces nested below the container's are ignored.
