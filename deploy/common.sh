@@ -3,7 +3,7 @@
 # has `die` and stands in the checkout.
 
 # shellcheck disable=SC2034
-PROGRAMS=(roster-controller roster-agent roster-shim roster-probe roster-runtime rctl roster-load)
+PROGRAMS=(roster-controller roster-agent roster-shim roster-probe rctl roster-load)
 
 CHECKOUT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 

@@ -55,6 +55,7 @@ fn everything_is_put_in_its_place_and_taken_away_again() {
     for program in PROGRAMS {
         assert_eq!(installed.get(&format!("usr/local/bin/{program}")), Some(&0o755), "{installed:#?}");
     }
+    assert!(!installed.contains_key("usr/local/bin/roster-runtime"), "{installed:#?}");
     for unit in ["roster-controller", "roster-agent", "roster-containers", "roster-join"] {
         assert_eq!(installed.get(&format!("etc/systemd/system/{unit}.service")), Some(&0o644), "{installed:#?}");
     }
