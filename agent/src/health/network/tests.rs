@@ -3,6 +3,7 @@ mod unusual_servers;
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use rustls::ServerConfig;
+use rustls::crypto::aws_lc_rs;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpListener,
@@ -92,7 +93,8 @@ async fn https_accepts_a_self_signed_certificate() {
     let certified = rcgen::generate_simple_self_signed(["shop.example".to_owned()]).unwrap();
     for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
         let key = certified.signing_key.serialize_der().try_into().unwrap();
-        let config = ServerConfig::builder_with_protocol_versions(&[version]).with_no_client_auth();
+        let config = ServerConfig::builder_with_provider(aws_lc_rs::default_provider().into());
+        let config = config.with_protocol_versions(&[version]).unwrap().with_no_client_auth();
         let acceptor =
             TlsAcceptor::from(Arc::new(config.with_single_cert(vec![certified.cert.der().clone()], key).unwrap()));
         let (listener, address) = listen().await;

@@ -2,7 +2,6 @@
 
 use nix::sys::socket::{setsockopt, sockopt};
 
-use rustls::crypto::aws_lc_rs;
 
 use super::*;
 
