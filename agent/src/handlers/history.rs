@@ -66,7 +66,7 @@ impl History {
     }
 
     async fn sample_usage(&self, runtime: &Arc<LinuxRuntime>, wanted: watch::Receiver<DesiredState>) -> Infallible {
-        let Some(interval) = self.usage_interval else { return std::future::pending().await };
+        let Some(interval) = self.usage_interval else { std::future::pending().await };
         let period = u64::try_from(interval.as_micros()).unwrap_or(u64::MAX);
         let (mut writer, mut sampler, mut had_failed) = (Writer::new(self.usage_dir()), Sampler::default(), false);
         // All nodes sample at multiples of the interval, so that their samples can be added up.

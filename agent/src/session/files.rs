@@ -28,7 +28,7 @@ pub(super) async fn keep(
         if revisions.is_empty() {
             reported = false;
             if wanted.changed().await.is_err() {
-                return std::future::pending().await;
+                std::future::pending::<()>().await;
             }
             continue;
         }

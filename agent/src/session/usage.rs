@@ -23,12 +23,12 @@ pub(super) async fn keep<S: Handlers>(
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let asked = measure.wait_for(Option::is_some).await.map(|asked| asked.clone().unwrap_or_default());
-        let Ok(asked) = asked else { return std::future::pending().await };
+        let Ok(asked) = asked else { std::future::pending().await };
         ticks.tick().await;
         let message = Some(agent_message::Message::Figures(services.figures(&asked).await));
         // The stream's reader also notices that the session has ended.
         if outbox.send(wire::AgentMessage { message }).await.is_err() {
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
     }
 }

@@ -2,7 +2,6 @@
 
 use nix::sys::socket::{setsockopt, sockopt};
 
-
 use super::*;
 
 /// Probes a server that has responded and closed the connection before the request is written.
