@@ -145,11 +145,7 @@ async fn run_command<R: Runtime>(
 
 /// The end of `text`, at most `limit` bytes of it.
 fn last_bytes(text: String, limit: usize) -> String {
-    if text.len() <= limit {
-        return text;
-    }
-    let from = (text.len() - limit..text.len()).find(|at| text.is_char_boundary(*at)).unwrap_or(text.len());
-    text[from..].to_owned()
+    text[text.ceil_char_boundary(text.len().saturating_sub(limit))..].to_owned()
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ impl DnsClient {
         let mut answer = [0; 512];
         let length = self.0.recv(&mut answer)?;
         // The response repeats the question. Each record then has 16 bytes, of which the last four are the address.
-        let records = answer.get(question.len()..length).unwrap_or_default().chunks_exact(16);
+        let records = answer.get(question.len()..length).unwrap_or_default().as_chunks::<16>().0.iter();
         Ok(records.map(|it| Ipv4Addr::new(it[12], it[13], it[14], it[15])).collect())
     }
 }

@@ -55,7 +55,7 @@ impl LogFile {
     pub fn open(dir: &Path, limits: LogLimits) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
         let file = append_to(dir, &file_name(0))?;
-        let (size, mut last) = (file.metadata()?.len(), [b'\n']);
+        let (size, mut last) = (file.metadata()?.len(), *b"\n");
         if size > 0 {
             file.read_exact_at(&mut last, size - 1)?;
         }

@@ -225,7 +225,7 @@ impl Ends {
         if order.terminal.is_some() {
             let master = next()?.ok_or_else(missing)?;
             let (out, terminal) = (Some(master.clone()), Some(master.clone()));
-            return Ok(Self { out, err: None, sink: Some(master).filter(|_| order.input), terminal });
+            return Ok(Self { out, err: None, sink: order.input.then_some(master), terminal });
         }
         let (out, err) = (next()?.ok_or_else(missing)?, next()?.ok_or_else(missing)?);
         let sink = if order.input { Some(next()?.ok_or_else(missing)?) } else { None };

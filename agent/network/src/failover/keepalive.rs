@@ -76,7 +76,7 @@ fn octets(address: IpAddr) -> Vec<u8> {
 
 /// The Internet checksum (RFC 1071) of an even number of bytes.
 fn checksum(bytes: &[u8]) -> u16 {
-    let words = bytes.chunks_exact(2).map(|word| u16::from_be_bytes([word[0], word[1]]));
+    let words = bytes.as_chunks().0.iter().copied().map(u16::from_be_bytes);
     !words.fold(0, |sum: u16, word| {
         let (sum, has_carry) = sum.overflowing_add(word);
         sum + u16::from(has_carry)
