@@ -58,14 +58,61 @@ pub fn describe(
     })
 }
 
-/// All features that this agent supports, except those that the host's kernel lacks.
+/// A leader of release 0.7.0 sends tasks and requests only to agents that report these names.
+const NAMES_FOR_PREVIOUS_RELEASE: [&str; 45] = [
+    "autoscale",
+    "available_singletons",
+    "backups",
+    "builds",
+    "canary",
+    "depends_on",
+    "diagnostics",
+    "direct_images",
+    "faults",
+    "gpus",
+    "held_freezes",
+    "history",
+    "hooks",
+    "image_architectures",
+    "ipv6_ports",
+    "late_withdrawal",
+    "links",
+    "metrics",
+    "networks",
+    "overlay",
+    "placement",
+    "plain_containers",
+    "preparation",
+    "probes",
+    "project_listings",
+    "proxy",
+    "redirects",
+    "replica_volumes",
+    "restores",
+    "rollback",
+    "schedules",
+    "secret_variables",
+    "secrets",
+    "sent_files",
+    "shared_images",
+    "image_ids",
+    "simultaneous_snapshots",
+    "snapshots",
+    "volume_files",
+    "volume_identity",
+    "volume_import_modes",
+    "volume_labels",
+    "volume_moves",
+    "volumes",
+    "written_volumes",
+];
+
 fn features() -> Vec<String> {
-    let known = Feature::ALL.into_iter().filter(|feature| match feature {
-        Feature::DefaultAppArmor => roster_agent_containers::linux::has_default_apparmor(),
-        Feature::Ipv6 => roster_agent_network::has_ipv6(),
-        _ => true,
-    });
-    known.map(|feature| feature.name().to_owned()).collect()
+    let of_host = [
+        roster_agent_containers::linux::has_default_apparmor().then_some(Feature::DefaultAppArmor),
+        roster_agent_network::has_ipv6().then_some(Feature::Ipv6),
+    ];
+    of_host.into_iter().flatten().map(Feature::name).chain(NAMES_FOR_PREVIOUS_RELEASE).map(str::to_owned).collect()
 }
 
 /// Derives a node name from the hostname: its first label in lower case, with invalid characters replaced by hyphens.

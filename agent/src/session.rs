@@ -43,7 +43,7 @@ use roster_model::{
     subnet6::Route6,
 };
 use roster_proto::{
-    AGENT_PROTOCOLS,
+    AGENT_PROTOCOL,
     convert::ConvertError,
     wire::{self, controller_message, dispatch_client::DispatchClient},
 };
@@ -377,7 +377,7 @@ impl<S: Handlers> Sessions<S> {
             node: self.node.to_string(),
             description: Some(self.description().into()),
             generation: self.wanted.borrow().set.as_ref().map_or(0, |set| set.generation.0),
-            protocol: *AGENT_PROTOCOLS.end(),
+            protocol: AGENT_PROTOCOL,
             instance: self.instance.clone(),
             certificate_serial: member
                 .and_then(|member| Some(member.identity.certificate().ok()?.serial))

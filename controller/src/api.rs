@@ -39,19 +39,16 @@ mod plans;
 mod put_service;
 mod refusals;
 mod rollouts;
+mod stored_form;
 pub mod validate;
-pub(crate) mod version_gate;
 mod volumes;
 mod watch;
 
-use std::{collections::BTreeSet, future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
+use std::{future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
 
-use roster_controller_core::{
-    protocol::{CONVERGENCE, FALLBACK, HEALTH_REPAIRS, MISSED_TAGS, SAFE_UPDATES, STACK_CONFLICTS},
-    state::{
-        ClusterState, MAX_NODE_LABELS,
-        command::{Command, DataInventory},
-    },
+use roster_controller_core::state::{
+    ClusterState, MAX_NODE_LABELS,
+    command::{Command, DataInventory},
 };
 use roster_controller_planner::never_up;
 use roster_model::{
@@ -167,7 +164,7 @@ impl Control for Api {
             }
             (None, Some(service)) => put_service::stack_to_plan(&state, service)?,
             (None, None) => {
-                let stack = version_gate::known_to_all(&state, checked_stack(request.stack)?)?;
+                let stack = stored_form::of_stack(&state, checked_stack(request.stack)?);
                 let mut unselected: Vec<_> = stack.services.keys().cloned().collect();
                 let mut stack = partial_stack::select(stack, &request.services, request.prune)?;
                 // The other services are still in the file, so no warning may advise pruning them.
@@ -187,7 +184,7 @@ impl Control for Api {
             inspection::inspect(self, &state, &stack, is_trusted),
         );
         if is_file || is_rollback {
-            add_apply_rules(&mut found, &state, is_rollback);
+            add_apply_rules(&mut found, is_rollback);
         }
         let mut response = self
             .plan_of(Arc::clone(&state), stack, request.prune, (found, inspection), request.choices, caller)
@@ -212,21 +209,21 @@ impl Control for Api {
                 (stack, Some(number))
             }
             None => {
-                let stack = version_gate::known_to_all(&state, checked_stack(request.stack)?)?;
+                let stack = stored_form::of_stack(&state, checked_stack(request.stack)?);
                 let mut stack = partial_stack::select(stack, &request.services, request.prune)?;
-                version_gate::refuse_unread_routes(&state, &stack)?;
+                stored_form::refuse_unread_routes(&state, &stack)?;
                 known = local_pins::pin(&state, &self.broker, &mut stack).await;
                 certificates::check_stack(&self.vault, &state, &stack).await?;
                 (self.vault.seal(&state, stack, false).await?, None)
             }
         };
         let whole = (!request.services.is_empty()).then(|| partial_stack::completed(&state, stack.clone()));
-        let record = history::record(&state, whole.as_ref().unwrap_or(&stack), by, again)?;
+        let record = Some(history::record(whole.as_ref().unwrap_or(&stack), by, again)?);
         let (prune, base) = (request.prune, request.base.map(Version));
         let mut found = self.findings(&state, &stack, known, true).await;
-        add_apply_rules(&mut found, &state, again.is_some());
-        found.is_forced = request.force && found.supports_convergence;
-        found.project = owners::checked_project(&state, request.project)?;
+        add_apply_rules(&mut found, again.is_some());
+        found.is_forced = request.force;
+        found.project = owners::checked_project(request.project)?;
         let command = Command::PutStack { stack: stack.clone(), prune, base, record, found: Box::new(found.clone()) };
         // Run both concurrently, so that the rollout does not wait for the plan that describes it.
         let plan = self.plan_of(state, stack, prune, (found, Default::default()), false, requester.name());
@@ -376,14 +373,12 @@ impl Control for Api {
         if !MAINTENANCE.contains(&duration) {
             return Err(Status::invalid_argument("maintenance lasts from a second to 30 days"));
         }
-        version_gate::all_know(&self.cluster.read(), version_gate::FEATURES, "does not know maintenance")?;
         self.change(requester, Command::BeginMaintenance { node, until: self.cluster.now().plus(duration) }).await
     }
 
     async fn fence_node(&self, request: Request<wire::FenceNodeRequest>) -> Reply<wire::ChangeResponse> {
         let requester = requester(&request)?;
         let node = NodeId::new(request.into_inner().node).map_err(invalid_id)?;
-        version_gate::all_know(&self.cluster.read(), version_gate::FEATURES, "does not know how to fence nodes")?;
         self.change(requester, Command::FenceNode { node }).await
     }
 
@@ -454,8 +449,7 @@ impl Control for Api {
         &self,
         request: Request<Streaming<wire::LoadImageRequest>>,
     ) -> Reply<wire::LoadImageResponse> {
-        // The header distinguishes an import from a load. It is a separate RPC so that older controllers reject it
-        // instead of mistaking the files for an image.
+        // The header distinguishes an import from a load.
         self.load_image(request).await
     }
 
@@ -500,7 +494,8 @@ impl Control for Api {
             state_version: self.cluster.read().version.0,
             leader: leadership.leader.map_or(0, |leader| leader.0),
             term: leadership.term,
-            records_missed_tags: self.cluster.read().controllers_support(MISSED_TAGS),
+            // Without the flag, the rctl of 0.7.0 warns of every node that is Down.
+            records_missed_tags: true,
         }))
     }
 }
@@ -519,12 +514,12 @@ impl Api {
             crate::survey::of_stack(&self.broker, state, stack, is_trusted),
             images::architectures::of_stack(state, &self.broker, stack, known, is_trusted),
         );
-        let never_up = match state.controllers_support(SAFE_UPDATES) {
-            true => never_up(state, &stack.name, &self.cluster.clock(state)),
-            false => BTreeSet::new(),
-        };
-        let ignores_other_stacks = state.controllers_support(STACK_CONFLICTS);
-        DataInventory { image_architectures, never_up, ignores_other_stacks, ..data }
+        DataInventory {
+            image_architectures,
+            never_up: never_up(state, &stack.name, &self.cluster.clock(state)),
+            ignores_other_stacks: true,
+            ..data
+        }
     }
 
     /// The stack that a rollback applies, and the number of its revision.
@@ -535,7 +530,7 @@ impl Api {
     ) -> Result<(StackSpec, u32), Status> {
         let (mut stack, number) = history::earlier(state, earlier)?;
         certificates::restore_if_needed(&self.vault, state, &mut stack, number).await;
-        Ok((version_gate::known_to_all(state, stack)?, number))
+        Ok((stored_form::of_stack(state, stack), number))
     }
 
     async fn change(&self, requester: Requester, command: Command) -> Reply<wire::ChangeResponse> {
@@ -550,12 +545,12 @@ async fn refuse_missing_images(state: &ClusterState, broker: &Arc<Broker>, stack
     images::resolve::refuse_missing(state, broker, specs.collect()).await
 }
 
-/// Enables the rules for applying a file or a revision that older controllers lack.
-fn add_apply_rules(found: &mut DataInventory, state: &ClusterState, is_rollback: bool) {
-    found.supports_fallback = state.controllers_support(FALLBACK);
-    found.supports_convergence = state.controllers_support(CONVERGENCE);
-    found.supports_health_repairs = state.controllers_support(HEALTH_REPAIRS);
-    found.is_rollback = found.supports_fallback && is_rollback;
+/// Selects the current rules for applying a file or a revision. Log entries of earlier releases lack these flags.
+fn add_apply_rules(found: &mut DataInventory, is_rollback: bool) {
+    found.supports_fallback = true;
+    found.supports_convergence = true;
+    found.supports_health_repairs = true;
+    found.is_rollback = is_rollback;
 }
 
 /// The state to serve a read from: linearizable, unless the caller accepts a stale read.

@@ -14,7 +14,8 @@ use roster_controller_core::state::{
 use roster_controller_planner::Clock;
 use roster_controller_raft::{Leadership, MemberChange, MembersError, ProposeError, RaftStatus, ReadError, Store};
 use roster_model::{
-    id::{PeerId, Version},
+    id::{ControllerName, PeerId, Version},
+    release::upgrade_first,
     time::Timestamp,
 };
 use tokio::sync::watch;
@@ -63,6 +64,8 @@ pub enum ChangeError {
     Refused(#[from] CommandError),
     #[error(transparent)]
     Propose(#[from] ProposeError),
+    #[error("{}", upgrade_first(controller.as_str(), release))]
+    UpgradeIncomplete { controller: ControllerName, release: String },
 }
 
 impl Cluster {
@@ -147,12 +150,13 @@ impl Cluster {
     /// Like `change`, on behalf of a client. With a request id, every retry gets the outcome of the first request.
     pub async fn change_for(&self, requester: Requester, command: Command) -> Result<Changed, ChangeError> {
         let Requester { user, request_id: request } = requester;
-        let changed = self.propose(Entry { at: self.now(), request, user: user.clone(), command }).await?;
+        let changed = self.propose(Entry { request, user: user.clone(), ..Entry::new(self.now(), command) }).await?;
         tracing::debug!(version = %changed.version, user, "applied a change");
         Ok(changed)
     }
 
-    async fn propose(&self, entry: Entry) -> Result<Changed, ChangeError> {
+    async fn propose(&self, mut entry: Entry) -> Result<Changed, ChangeError> {
+        restrict_during_upgrade(&self.read(), &mut entry)?;
         let begun = Instant::now();
         let (_, applied) = self.store.propose(entry).await?;
         self.metrics.proposed(begun.elapsed());
@@ -161,4 +165,17 @@ impl Cluster {
             Outcome::Refused(refusal) => Err(refusal.into()),
         }
     }
+}
+
+/// While a controller runs an earlier release, all must apply the entry as that one does, and it may store no new spec.
+fn restrict_during_upgrade(state: &ClusterState, entry: &mut Entry) -> Result<(), ChangeError> {
+    let Some(oldest) = state.oldest_outdated_controller() else { return Ok(()) };
+    if state.stores_new_spec(&entry.command) {
+        return Err(ChangeError::UpgradeIncomplete {
+            controller: oldest.name.clone(),
+            release: oldest.release.clone(),
+        });
+    }
+    entry.protocol = oldest.protocol;
+    Ok(())
 }

@@ -17,6 +17,7 @@ mod lost_changes;
 mod measure;
 mod missed_tags;
 mod proposals;
+mod releases;
 mod remote;
 mod route_acks;
 mod session;

@@ -38,6 +38,7 @@ impl From<ChangeError> for Status {
         match error {
             ChangeError::Refused(refusal) => refused(refusal),
             ChangeError::Propose(error) => not_proposed(error),
+            ChangeError::UpgradeIncomplete { .. } => Self::failed_precondition(error.to_string()),
         }
     }
 }

@@ -36,6 +36,7 @@ pub mod leader;
 pub mod listen;
 mod local;
 pub mod metrics;
+mod old_agents;
 mod own_address;
 pub mod peers;
 pub mod refusals;

@@ -12,7 +12,6 @@ use futures::future::try_join_all;
 use roster_controller_core::state::{ClusterState, Service, Volume};
 use roster_model::{
     collect::CollectBTree,
-    feature::Feature,
     id::{NodeId, ServiceName, Slot, StackName, VolumeName},
     spec::{Mode, Mount, sent_files::STORED_ENTRY},
 };
@@ -80,13 +79,7 @@ fn item_at(state: &ClusterState, location: wire::DataLocation, node: &NodeId) ->
 }
 
 fn node_obstacle(state: &ClusterState, node: &NodeId) -> Option<String> {
-    if !state.node_is_ready(node) {
-        Some(format!("its node {node} is unreachable"))
-    } else if !state.node_knows(node, Feature::Backups) {
-        Some(format!("the agent of {node} is too old for backups; upgrade it"))
-    } else {
-        None
-    }
+    (!state.node_is_ready(node)).then(|| format!("its node {node} is unreachable"))
 }
 
 impl<'a> Found<'a> {

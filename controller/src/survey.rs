@@ -8,13 +8,9 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_controller_core::{
-    protocol::BACKUPS,
-    state::{ClusterState, Presence, command::DataInventory},
-};
+use roster_controller_core::state::{ClusterState, Presence, command::DataInventory};
 use roster_model::{
     collect::CollectBTree,
-    feature::Feature,
     id::{NodeId, ServiceId, VolumeName},
     report::NodeVolume,
     spec::{RESTORED_LABEL, ServiceSpec, StackSpec},
@@ -68,8 +64,7 @@ pub(crate) async fn query_briefly(broker: &Arc<Broker>, node: &NodeId, query: Qu
 
 /// The nodes that can be queried.
 pub(crate) fn ready(state: &ClusterState) -> Vec<NodeId> {
-    let can = |node: &&NodeId| state.node_is_ready(node) && state.node_knows(node, Feature::Volumes);
-    state.nodes.keys().filter(can).cloned().collect()
+    state.nodes.keys().filter(|node| state.node_is_ready(node)).cloned().collect()
 }
 
 /// The information that a node needs about the volume.
@@ -102,9 +97,6 @@ pub(crate) async fn of_stack(
     stack: &StackSpec,
     with_paths: bool,
 ) -> DataInventory {
-    if !state.tracks_data() {
-        return DataInventory::default();
-    }
     let unplaced = |(name, spec): (_, &ServiceSpec)| {
         let id = ServiceId::new(stack.name.clone(), Clone::clone(name));
         let holder = |source| state.last_user_of(state.services.get(&id)?, source);
@@ -126,11 +118,11 @@ pub(crate) async fn of_stack(
 async fn restored(broker: &Arc<Broker>, state: &ClusterState, stack: &StackSpec) -> BTreeMap<VolumeName, NodeId> {
     let ids = stack.services.keys().map(|name| ServiceId::new(stack.name.clone(), name.clone()));
     let new: Vec<ServiceId> = ids.filter(|id| state.services.get(id).is_none_or(|it| it.removing)).collect();
-    if new.is_empty() || !state.controllers_support(BACKUPS) {
+    if new.is_empty() {
         return BTreeMap::new();
     }
     let query_node = async |node: NodeId| Some(listed(&node, query_briefly(broker, &node, listing([], false)).await?));
-    let nodes = ready(state).into_iter().filter(|node| state.node_knows(node, Feature::Backups));
+    let nodes = ready(state).into_iter();
     let mut found: Vec<NodeVolume> = join_all(nodes.map(query_node)).await.into_iter().flatten().flatten().collect();
     found.retain(|it| it.labels.contains_key(RESTORED_LABEL) && it.name.possible_owners().any(|id| new.contains(&id)));
     found.into_iter().map(|volume| (volume.name, volume.node)).collect_map()
@@ -167,14 +159,8 @@ pub(crate) async fn directories(broker: &Arc<Broker>, state: &ClusterState, sour
     let paths: BTreeSet<String> = sources.keys().map(|(_, source)| source.display().to_string()).collect_set();
     let answers = inspect_paths(broker, state, paths.into_iter().collect()).await;
     for ((id, source), usage) in sources {
-        let is_holder = |node: &NodeId| matches!(usage, Usage::Owned { holder: Some(holder) } if holder == node);
-        let presence = |listed: &BTreeMap<PathBuf, Presence>, node: &NodeId| match listed.get(source) {
-            Some(presence) => *presence,
-            None if state.node_knows(node, Feature::VolumeIdentity) || is_holder(node) => Presence::Files,
-            // An older agent only reports that the path exists.
-            None => Presence::Empty,
-        };
-        let answers = answers.iter().map(|(listed, node)| (node.clone(), presence(listed, node))).collect_map();
+        let presence = |listed: &BTreeMap<PathBuf, Presence>| listed.get(source).copied().unwrap_or(Presence::Files);
+        let answers = answers.iter().map(|(listed, node)| (node.clone(), presence(listed))).collect_map();
         let before = state.services.get(id).and_then(|service| service.directories.get(source));
         let known = before.cloned().unwrap_or_default();
         let next = match usage {

@@ -17,12 +17,9 @@ pub mod paging;
 pub mod pattern;
 pub mod retry;
 
-/// The versions of the agent protocol that a controller serves: its own and the earlier ones that it still supports.
-///
-/// An agent announces its own version, which is the last of these. An agent that is newer than its controller is
-/// rejected, so controllers are upgraded first. Raise the version when a message that an older agent sends, or ignores,
-/// would break a guarantee.
-pub const AGENT_PROTOCOLS: std::ops::RangeInclusive<u32> = 1..=2;
+/// The version of the protocol between agents and controllers, which must be the same on both sides. An upgraded agent
+/// may talk to a leader of the previous release, so their releases decide about compatibility instead.
+pub const AGENT_PROTOCOL: u32 = 2;
 
 /// What to do about a controller or node that does not connect.
 pub const RECONNECT_ADVICE: &str = "switch the host on; if addresses have changed, run `rctl cluster up` again, or \

@@ -5,12 +5,11 @@
 //! `roster-controller-planner`, whose plans are log entries too.
 //!
 //! Guarantees: every controller, of any supported release, computes the same state from the same log, event texts
-//! included. New behaviour is therefore gated by a [`protocol`] version that all members must have reached. A refused
-//! command changes nothing except the state's version and the list of recent request IDs.
+//! included. New behaviour therefore depends on the [`protocol`] version in the log entry. A refused command
+//! changes nothing except the state's version and the list of recent request IDs.
 //!
 //! The state uses persistent maps, so a reader cheaply keeps a consistent copy while the log advances.
 
 mod message_pack;
+pub mod protocol;
 pub mod state;
-
-pub use roster_model::protocol;

@@ -63,7 +63,6 @@ use roster_model::{
     collect::CollectBTree,
     container::Container,
     fault::Fault,
-    feature::Feature,
     id::{FaultId, NetworkName, NodeId, PeerId, ServiceId, ServiceName, Slot, StackName, TaskId, Version, VolumeName},
     incident::Incident,
     node::{Node, NodeState},
@@ -183,6 +182,9 @@ pub struct Service {
     pub spec_version: Version,
     /// Every task spec that some task still runs, and the latest.
     pub specs: BTreeMap<Version, Arc<TaskSpec>>,
+    /// The protocol version with which each spec in `specs` was first stored. Those from before 0.8.0 have none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub spec_protocols: BTreeMap<Version, u32>,
     /// The latest spec's ports, with every host port allocated.
     pub ports: Vec<PublishedPort>,
     /// The allocated ports of every spec in `specs`, which outdated tasks continue to publish.
@@ -302,6 +304,7 @@ impl Service {
             spec_version: version,
             specs: [(version, Arc::new(spec.task.clone()))].into_iter().collect_map(),
             spec,
+            spec_protocols: BTreeMap::new(),
             ports: Vec::new(),
             published: BTreeMap::new(),
             removing: false,
@@ -497,23 +500,18 @@ impl ClusterState {
 
     /// Whether all controllers support [`DATA`]. Until then, each must compute the same state from the log as earlier
     /// releases.
-    pub fn tracks_data(&self) -> bool {
+    fn tracks_data(&self) -> bool {
         self.controllers_support(DATA)
     }
 
     /// Whether all controllers keep the records of expired certificates, and store certificates' logical times.
-    pub fn supports_late_renewal(&self) -> bool {
+    fn supports_late_renewal(&self) -> bool {
         self.controllers_support(crate::protocol::LATE_RENEWAL)
     }
 
     /// When the node's latest certificate expires or expired, if one is recorded.
     pub fn certificate_expiry(&self, node: &NodeId) -> Option<Timestamp> {
         self.security.grants.get(&CertificateHolder::Agent(node.to_string())).map(|grant| grant.expires)
-    }
-
-    /// Whether the node's agent supports the feature.
-    pub fn node_knows(&self, node: &NodeId, feature: Feature) -> bool {
-        self.nodes.get(node).is_some_and(|node| node.description.features.iter().any(|name| name == feature.name()))
     }
 
     pub fn node_is_ready(&self, node: &NodeId) -> bool {

@@ -12,10 +12,7 @@ use std::{
     time::Duration,
 };
 
-use roster_controller_core::{
-    protocol::SAFE_UPDATES,
-    state::{ClusterState, Service, command::Change},
-};
+use roster_controller_core::state::{ClusterState, Service, command::Change};
 use roster_model::{
     cause::{Cause, Unmet},
     id::{NodeId, ServiceId, Slot, TaskId, Version},
@@ -286,7 +283,7 @@ impl PlanBuilder {
             };
         };
         let mut past = spec_version::past_runs(&self.state, service, last, *version, &self.clock);
-        if last.spec_version != *version && self.state.controllers_support(SAFE_UPDATES) {
+        if last.spec_version != *version {
             past.was_broken = self.update(service).broken_before.contains(slot);
         }
         past

@@ -31,6 +31,8 @@ pub struct PlanCache {
     unbalanceable: Unbalanceable,
     /// The hosts of the last pass that needed them.
     pub(crate) hosts: Arc<Hosts>,
+    /// Every node counts as prepared for every spec, because a dry run has no agents that would check.
+    pub(crate) skips_preparation: bool,
     /// Disables skipping, so that tests can compare cached and uncached plans.
     #[cfg(any(test, feature = "test-support"))]
     pub(crate) visits_everything: bool,
@@ -53,6 +55,10 @@ struct Unbalanceable {
 }
 
 impl PlanCache {
+    pub(crate) fn for_dry_run() -> Self {
+        Self { skips_preparation: true, ..Self::default() }
+    }
+
     /// Updates the cache with what changed since the last call.
     pub(crate) fn observe(&mut self, state: &ClusterState) {
         if !self.controllers.ptr_eq(&state.controllers) {

@@ -39,7 +39,6 @@ use roster_model::{
     architecture::Architectures,
     assignment::PublishedPort,
     cause::{Cause, RejectReason, Rejection},
-    feature::Feature,
     id::{NodeId, ServiceId, Slot, Version, VolumeName},
     node::Node,
     spec::{Placement, Protocol, Resources},
@@ -73,7 +72,8 @@ pub(crate) struct Requirements<'a> {
     runtime: Option<&'a str>,
     /// CDI device names.
     devices: &'a [String],
-    features: Vec<Feature>,
+    /// An agent of the previous release could ignore a part of the spec.
+    needs_current_agent: bool,
     /// The task's data that exists only on some nodes.
     pins: Vec<Pin<'a>>,
     /// The node that has the replica's anonymous volumes, which is preferred however uneven that leaves the service.
@@ -141,17 +141,13 @@ impl<'a> Requirements<'a> {
     /// `None` when the service does not know the spec version.
     pub(crate) fn new(state: &'a ClusterState, service: &'a Service, slot: &'a Slot, version: Version) -> Option<Self> {
         let spec = service.specs.get(&version)?;
-        let mut features = spec.features();
-        if state.is_on_default_alone(&service.id, spec) {
-            features.retain(|feature| *feature != Feature::Networks);
-        }
         let pins = volumes::pins(state, service, spec, slot);
         let has_anonymous_volumes = service.has_image_volumes || spec.has_anonymous_volumes();
         let last_node = || state.last_node(service, slot).or_else(|| sticky_node_of(state, &service.id, slot));
         // Global replicas and plain containers have only one node, and are not started there while it is paused.
         let can_move = service.is_applied() && matches!(slot, Slot::Replica(_));
         let anonymous_volumes_on = (has_anonymous_volumes && can_move).then(last_node).flatten();
-        Some(Self { features, pins, anonymous_volumes_on, ..Self::for_assigned_task(service, slot, version)? })
+        Some(Self { pins, anonymous_volumes_on, ..Self::for_assigned_task(service, slot, version)? })
     }
 
     /// The resources that an assigned task occupies on its node, without the requirements that only matter for placing
@@ -175,7 +171,7 @@ impl<'a> Requirements<'a> {
             ports,
             runtime: spec.runtime.as_deref(),
             devices: &spec.rights.cdi,
-            features: Vec::new(),
+            needs_current_agent: service.needs_current_agent(version),
             pins: Vec::new(),
             anonymous_volumes_on: None,
             avoided: None,

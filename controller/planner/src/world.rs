@@ -6,7 +6,7 @@ use std::{
 };
 
 use roster_controller_core::{
-    protocol::{CONVERGENCE, FALLBACK, HEALTH_REPAIRS, SAFE_UPDATES},
+    protocol::PROTOCOL,
     state::{
         ClusterState, CopyReason, MoveOptions, MovePhase, MoveStep, NextStop, OneOff, Restore, RestoreStep,
         SnapshotStep,
@@ -16,7 +16,6 @@ use roster_controller_core::{
 };
 use roster_model::{
     cause::Cause,
-    feature::Feature,
     id::{NodeId, ServiceId, Slot, Version, VolumeName},
     node::{Availability, Capacity, NodeDescription, NodeState},
     report::CopyRole,
@@ -76,7 +75,8 @@ impl World {
 
     pub fn apply_at(&mut self, at: Timestamp, command: Command) -> Outcome {
         let version = Version(self.state.version.0 + 1);
-        let entry = Entry::new(at, command);
+        let protocol = self.state.oldest_outdated_controller().map_or(PROTOCOL, |oldest| oldest.protocol);
+        let entry = Entry { protocol, ..Entry::new(at, command) };
         let applied = self.state.apply(version, &entry);
         self.log.push((version, entry));
         self.events.extend(applied.events.into_iter().map(|event| event.message));
@@ -114,9 +114,12 @@ impl World {
         self.describe(node, NodeDescription { capacity, ..NodeDescription::default() })
     }
 
-    pub fn describe(&mut self, node: &str, description: NodeDescription) -> Outcome {
-        let features = Feature::ALL.map(|feature| feature.name().to_owned()).to_vec();
-        let description = NodeDescription { hostname: node.to_owned(), features, ..description };
+    /// Without an `agent_version`, the agent has the current one.
+    pub fn describe(&mut self, node: &str, mut description: NodeDescription) -> Outcome {
+        node.clone_into(&mut description.hostname);
+        if description.agent_version.is_empty() {
+            env!("CARGO_PKG_VERSION").clone_into(&mut description.agent_version);
+        }
         let registered = self.apply(Command::RegisterNode { node: node_id(node), description: description.into() });
         let settled = self.set_node(node, NodeState::Ready);
         if settled == Outcome::Unchanged { registered } else { settled }
@@ -159,13 +162,13 @@ impl World {
 
     pub fn put(&mut self, services: &[(&str, ServiceSpec)], prune: bool) -> Outcome {
         let stack = stack_of(services);
-        let mut findings = Box::<DataInventory>::default();
-        if self.state.controllers_support(SAFE_UPDATES) {
-            findings.never_up = crate::never_up(&self.state, &stack.name, &self.clock);
-        }
-        findings.supports_convergence = self.state.controllers_support(CONVERGENCE);
-        findings.supports_health_repairs = self.state.controllers_support(HEALTH_REPAIRS);
-        findings.supports_fallback = self.state.controllers_support(FALLBACK);
+        let findings = Box::new(DataInventory {
+            never_up: crate::never_up(&self.state, &stack.name, &self.clock),
+            supports_convergence: true,
+            supports_health_repairs: true,
+            supports_fallback: true,
+            ..DataInventory::default()
+        });
         self.apply(Command::PutStack { stack, prune, base: None, record: None, found: findings })
     }
 

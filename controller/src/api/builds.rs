@@ -7,7 +7,7 @@ use std::{cmp::Reverse, time::Duration};
 
 use bytes::Bytes;
 use roster_controller_core::state::ClusterState;
-use roster_model::{architecture::runs_any, feature::Feature, id::NodeId};
+use roster_model::{architecture::runs_any, id::NodeId};
 use roster_proto::wire::{
     self, build_event::Event, build_request, build_response::Part as Reply, builds_server::Builds,
     request::Request as AgentRequest,
@@ -125,12 +125,6 @@ fn candidates(
 ) -> Result<Vec<NodeId>, Status> {
     let named = if node.is_empty() { Vec::new() } else { vec![node.to_owned()] };
     let mut nodes = images::nodes(state, &named)?;
-    nodes.retain(|node| state.node_knows(node, Feature::Builds));
-    if nodes.is_empty() {
-        let who = if node.is_empty() { "every node that is Ready" } else { "the node" };
-        let problem = format!("{who} runs an agent that does not know builds yet: upgrade it");
-        return Err(Status::failed_precondition(problem));
-    }
     if node.is_empty() && !platform.is_empty() {
         nodes.retain(|node| is_for(&share::kind(state, node.as_str()), platform));
     }
@@ -215,7 +209,7 @@ async fn feed(mut input: Streaming<wire::BuildRequest>, upload: Upload) -> Resul
 #[cfg(test)]
 mod tests {
     use roster_controller_planner::world::{World, node_id};
-    use roster_model::node::{Capacity, NodeDescription};
+    use roster_model::node::NodeDescription;
 
     use super::*;
 
@@ -242,23 +236,10 @@ mod tests {
     }
 
     #[test]
-    fn only_agents_that_can_build_are_asked() {
+    fn only_nodes_of_the_platform_are_asked() {
         let mut world = World::default();
-        world.describe("new", NodeDescription::default());
-        let old = NodeDescription { hostname: "old".to_owned(), capacity: Capacity::default(), ..Default::default() };
-        world.apply(roster_controller_core::state::command::Command::RegisterNode {
-            node: node_id("old"),
-            description: old.into(),
-        });
-        world.set_node("old", roster_model::node::NodeState::Ready);
-        for project in ["a", "b", "c", "d"] {
-            assert_eq!(candidates(&world.state, "", project, "", &[]).expect("one"), [node_id("new")]);
-        }
-        let refused = candidates(&world.state, "old", "a", "", &[]).expect_err("it cannot");
-        assert!(refused.message().contains("upgrade it"), "{refused}");
-
-        let features = roster_model::feature::Feature::ALL.map(|feature| feature.name().to_owned()).to_vec();
-        world.describe("arm", NodeDescription { architecture: "aarch64".to_owned(), features, ..Default::default() });
+        world.describe("amd", NodeDescription::default());
+        world.describe("arm", NodeDescription { architecture: "aarch64".to_owned(), ..Default::default() });
         for project in ["a", "b", "c", "d"] {
             let node = candidates(&world.state, "", project, "linux/arm64/v8", &[]).expect("one");
             assert_eq!(node, [node_id("arm")]);

@@ -13,7 +13,7 @@ use roster_model::{
     time::Timestamp,
 };
 use roster_proto::wire::{self, checks_server::Checks, examination, raft_client::RaftClient, request};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::Reply;
 use crate::{
@@ -80,7 +80,6 @@ impl ChecksApi {
         let channel = peers.connect(id).await.map_err(|error| Status::unavailable(error.to_string()))?;
         match RaftClient::new(channel).examine(wire::ExamineRequest {}).await {
             Ok(response) => Ok(response.into_inner()),
-            Err(status) if status.code() == Code::Unimplemented => Err(Status::unimplemented("its release is too old")),
             Err(status) => {
                 peers.disconnect(id);
                 Err(status)

@@ -24,13 +24,7 @@ use roster_model::{
 use roster_proto::wire::{self, containers_server::Containers};
 use tonic::{Request, Response, Status};
 
-use super::{
-    Api, Reply, ReplyStream,
-    filter::Selection,
-    images::share::Shared,
-    kept, plain, read, refusals,
-    version_gate::{CONTAINERS, all_know},
-};
+use super::{Api, Reply, ReplyStream, filter::Selection, images::share::Shared, kept, plain, read, refusals};
 use crate::{cluster::Requester, forward::requester};
 
 #[tonic::async_trait]
@@ -61,7 +55,6 @@ impl Containers for Api {
         let requester = requester(&request)?;
         let wire::SetPausedRequest { targets, paused } = request.into_inner();
         let state = self.cluster.read();
-        all_know(&state, CONTAINERS, "cannot do this")?;
         let tasks = targets::running(&state, &targets)?;
         let tasks: BTreeSet<TaskId> = tasks.iter().map(|task| task.id.clone()).collect_set();
         let changed = self.cluster.change_for(requester, Command::SetPaused { tasks: tasks.clone(), paused }).await?;
@@ -134,7 +127,6 @@ impl Containers for Api {
     async fn run(&self, request: Request<wire::RunRequest>) -> Reply<wire::RunResponse> {
         let requester = requester(&request)?;
         let state = read(&self.cluster, &request).await?;
-        all_know(&state, CONTAINERS, "cannot do this")?;
         let image = run::current_image(&state, &self.broker, &request.get_ref().service).await?;
         let (service, command) = run::command(&state, request.into_inner(), image, requester.request_id.as_deref())?;
         let changed = self.cluster.change_for(requester, command).await?;
@@ -148,7 +140,6 @@ impl Containers for Api {
 
     async fn create(&self, request: Request<wire::CreateContainerRequest>) -> Reply<wire::CreateContainerResponse> {
         let requester = requester(&request)?;
-        plain::all_know_plain(&self.cluster.read())?;
         let (container, command, warnings) =
             plain::creation(self, request.into_inner(), requester.request_id.as_deref()).await?;
         let changed = refusals::propose(&self.cluster, requester, command).await?;
@@ -189,7 +180,6 @@ impl Containers for Api {
     async fn restart(&self, request: Request<wire::RestartRequest>) -> Reply<wire::RestartResponse> {
         let requester = requester(&request)?;
         let state = self.cluster.read();
-        all_know(&state, CONTAINERS, "cannot do this")?;
         let (command, services) = restart::command(&state, &self.broker, &request.into_inner().targets).await?;
         let changed = self.cluster.change_for(requester, command).await?;
         Ok(Response::new(wire::RestartResponse { version: changed.version.0, services }))
@@ -211,7 +201,6 @@ impl Api {
         command: impl FnOnce(BTreeSet<ServiceId>) -> Command,
     ) -> Reply<wire::RestartResponse> {
         let state = self.cluster.read();
-        plain::all_know_plain(&state)?;
         let ids = plain::switched(&state, targets)?;
         let services = ids.iter().map(ToString::to_string).collect();
         let changed = self.cluster.change_for(requester, command(ids)).await?;

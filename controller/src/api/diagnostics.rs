@@ -7,7 +7,6 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures::future::join_all;
 use roster_controller_core::state::ClusterState;
 use roster_model::{
-    feature::Feature,
     id::{NodeId, TaskId},
     task::Task,
 };
@@ -55,7 +54,7 @@ async fn ask(
     node: &NodeId,
     request: Request,
 ) -> Vec<wire::ContainerAnswer> {
-    if !state.node_is_ready(node) || !state.node_knows(node, Feature::Diagnostics) {
+    if !state.node_is_ready(node) {
         return Vec::new();
     }
     let answers = async { targets::whole(targets::ask(broker, node, request).await?, MAX_ANSWERS).await };

@@ -162,7 +162,7 @@ impl EnrollApi {
     /// Refuses a controller that could not talk to the others, before anything is discarded for the join.
     fn refuse_other_protocol(&self, state: &ClusterState, request: &wire::EnrollRequest) -> Result<(), Status> {
         let wire::EnrollRequest { release, protocol, oldest_protocol, .. } = request;
-        let own = state.joinable_protocols(&self.protocols);
+        let own = state.member_protocols(&self.protocols);
         if speaks(&own, *protocol, *oldest_protocol) {
             return Ok(());
         }

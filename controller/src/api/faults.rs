@@ -8,17 +8,13 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_controller_core::{
-    protocol::LINKS,
-    state::{
-        ClusterState,
-        command::{Command, CommandError, FaultEnd},
-    },
+use roster_controller_core::state::{
+    ClusterState,
+    command::{Command, CommandError, FaultEnd},
 };
 use roster_model::{
     collect::CollectBTree,
     fault::{Fault, LIMIT, Side, Slowness, USUAL_LIMIT, What, first_linked, peers},
-    feature::Feature,
     id::{FaultId, NodeId},
     node::NodeState,
     time::Timestamp,
@@ -30,12 +26,7 @@ use roster_proto::{
 use sha2::{Digest, Sha256};
 use tonic::{Request, Response, Status};
 
-use super::{
-    Api, Reply,
-    containers::targets,
-    read,
-    version_gate::{FEATURES, all_know},
-};
+use super::{Api, Reply, containers::targets, read};
 use crate::{
     dispatch::broker::{Broker, NodeRequestError},
     forward::requester,
@@ -54,7 +45,6 @@ impl Faults for Api {
         let requester = requester(&request)?;
         let by = requester.name();
         let state = self.cluster.read();
-        all_know(&state, FEATURES, "does not know faults")?;
         let id = requester.request_id.as_deref();
         let again = id.is_some_and(|id| state.has_answered(id));
         let fault = planned(&state, request.into_inner(), id, by, self.cluster.now())?;
@@ -129,7 +119,8 @@ impl Faults for Api {
         let nodes: BTreeSet<&NodeId> = state.faults.values().map(|fault| fault.what.node()).collect_set();
         let is_silent = |node: &&&NodeId| state.nodes.get(**node).is_none_or(|node| node.state == NodeState::Down);
         let silent = nodes.iter().filter(is_silent).map(ToString::to_string).collect();
-        let supports_links = state.controllers_support(LINKS);
+        // The rctl of 0.7.0 injects faults of links only with this flag.
+        let supports_links = true;
         Ok(Response::new(wire::ListFaultsResponse { faults: reported(&state), silent, supports_links }))
     }
 }
@@ -260,16 +251,6 @@ fn planned(
         }
         _ if lasts > limit => return Err(Status::invalid_argument(format!("a fault lasts for {most}"))),
         _ => {}
-    }
-    if matches!(what, What::Link { .. } | What::Drain { .. }) {
-        all_know(state, LINKS, "does not support this fault")?;
-    }
-    let feature = if matches!(what, What::Link { slowness: Some(_), .. }) { Feature::Links } else { Feature::Faults };
-    if let Some(node) = what.agents().into_iter().find(|node| !state.node_knows(node, feature)) {
-        return Err(Status::failed_precondition(format!(
-            "node {node} runs an agent that does not know {} yet: upgrade it",
-            feature.name()
-        )));
     }
     Ok(Fault { id: minted(id)?, what, by, since: begins, until: begins.plus(lasts) })
 }

@@ -1,6 +1,6 @@
 //! Secrets and configs that users create manually.
 
-use roster_controller_core::{protocol::PLAIN, state::command::Command};
+use roster_controller_core::state::command::Command;
 use roster_model::spec::{FileId, FileKind, FileSource, MAX_FILE, StackSpec};
 use roster_proto::{
     convert::files,
@@ -8,10 +8,7 @@ use roster_proto::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{
-    Api, Reply, certificates, read,
-    version_gate::{FEATURES, all_know},
-};
+use super::{Api, Reply, certificates, read};
 use crate::{
     forward::{Origin, requester},
     status::{invalid_id, malformed},
@@ -19,8 +16,6 @@ use crate::{
 
 /// The total size of one file's labels.
 const MAX_LABEL_BYTES: usize = 4096;
-
-const UNKNOWN: &str = "does not know secrets and configs";
 
 #[tonic::async_trait]
 impl Files for Api {
@@ -43,9 +38,6 @@ impl Files for Api {
         let requester = requester(&request)?;
         let mut request = request.into_inner();
         let labels = std::mem::take(&mut request.labels);
-        if !labels.is_empty() {
-            all_know(&self.cluster.read(), PLAIN, "does not know labels of secrets and configs")?;
-        }
         if labels.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > MAX_LABEL_BYTES {
             return Err(Status::invalid_argument(format!("the labels are larger than {MAX_LABEL_BYTES} bytes")));
         }
@@ -53,7 +45,6 @@ impl Files for Api {
         if content.0.len() > MAX_FILE {
             return Err(Status::invalid_argument(format!("{file} is larger than {} MiB", MAX_FILE >> 20)));
         }
-        all_know(&self.cluster.read(), FEATURES, UNKNOWN)?;
         if replace {
             certificates::check_replacement(&self.cluster.read(), &file, &content)?;
         }
@@ -64,7 +55,6 @@ impl Files for Api {
     async fn remove(&self, request: Request<wire::RemoveFilesRequest>) -> Reply<wire::ChangeResponse> {
         let requester = requester(&request)?;
         let files = files::removed(&request.into_inner()).map_err(malformed)?;
-        all_know(&self.cluster.read(), FEATURES, UNKNOWN)?;
         self.change(requester, Command::RemoveFiles { files }).await
     }
 }

@@ -14,18 +14,12 @@ use roster_proto::wire;
 use roster_util::task::blocking;
 use tonic::{Response, Status};
 
-use super::{Reply, version_gate::FEATURES};
+use super::Reply;
 use crate::{cluster::Cluster, status::invalid_id};
 
-/// The history record for an apply. `None` while any member runs an earlier release, which would not store it.
-pub(super) fn record(
-    state: &ClusterState,
-    stack: &StackSpec,
-    by: String,
-    again: Option<u32>,
-) -> Result<Option<Record>, Status> {
-    let all_know = state.controllers_support(FEATURES);
-    all_know.then(|| Record::new(stack, by, again)).transpose().map_err(unreadable)
+/// The history record for an apply.
+pub(super) fn record(stack: &StackSpec, by: String, again: Option<u32>) -> Result<Record, Status> {
+    Record::new(stack, by, again).map_err(unreadable)
 }
 
 fn unreadable(error: io::Error) -> Status {

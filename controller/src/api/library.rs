@@ -159,11 +159,8 @@ impl Library for Api {
         let requester = requester(&request)?;
         let wire::PruneSelectedImagesRequest { images: selected, all } = request.into_inner();
         let nodes = images::nodes(&self.cluster.read(), &[])?;
-        let ids = images::list(&self.broker, &nodes).await?.into_iter().map(|image| image.id);
-        // An older agent ignores `only`, so the other images are also listed as used.
-        let in_use = ids.filter(|id| !selected.contains(id)).collect();
-        self.prune_on(requester, &nodes, wire::ImagePrune { all, in_use, only: Some(wire::ImageIds { ids: selected }) })
-            .await
+        let only = Some(wire::ImageIds { ids: selected });
+        self.prune_on(requester, &nodes, wire::ImagePrune { all, in_use: Vec::new(), only }).await
     }
 }
 

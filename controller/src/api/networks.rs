@@ -9,14 +9,11 @@ use super::{
     Api, Reply, ReplyStream,
     pages::{self, Pages},
     read, validate,
-    version_gate::{FEATURES, all_know},
 };
 use crate::{
     forward::requester,
     status::{invalid_id, malformed},
 };
-
-const UNKNOWN: &str = "does not know networks";
 
 #[tonic::async_trait]
 impl Networks for Api {
@@ -39,7 +36,6 @@ impl Networks for Api {
 
     async fn create(&self, request: Request<wire::CreateNetworkRequest>) -> Reply<wire::CreateNetworkResponse> {
         let requester = requester(&request)?;
-        all_know(&self.cluster.read(), FEATURES, UNKNOWN)?;
         let wire::CreateNetworkRequest { name, spec } = request.into_inner();
         let name = NetworkName::new(name).map_err(invalid_id)?;
         let spec = NetworkSpec::try_from(spec.unwrap_or_default()).map_err(malformed)?;
@@ -51,7 +47,6 @@ impl Networks for Api {
 
     async fn remove(&self, request: Request<wire::RemoveNetworkRequest>) -> Reply<wire::RemoveNetworkResponse> {
         let requester = requester(&request)?;
-        all_know(&self.cluster.read(), FEATURES, UNKNOWN)?;
         let name = NetworkName::new(request.into_inner().name).map_err(invalid_id)?;
         let changed = self.cluster.change_for(requester, Command::RemoveNetwork { name }).await?;
         Ok(Response::new(wire::RemoveNetworkResponse { version: changed.version.0 }))

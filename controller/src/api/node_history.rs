@@ -5,7 +5,6 @@ use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 use futures::{StreamExt, stream};
 use roster_controller_core::state::{CertificateHolder, ClusterState};
 use roster_model::{
-    feature::Feature,
     id::NodeId,
     node::NodeState,
     report::{Event, Subject},
@@ -63,9 +62,6 @@ pub(super) fn ask_nodes<'a>(
     let one = move |node: NodeId| {
         let request = request.clone();
         async move {
-            if !state.node_knows(&node, Feature::History) {
-                return (node.clone(), Err(format!("node {node} runs an earlier release")));
-            }
             let answers = match tokio::time::timeout(TIMEOUT, collect(broker, &node, request)).await {
                 Ok(answers) => answers.map_err(|error| reason(state, &error)),
                 Err(_) => Err(format!("node {node} did not respond within {} seconds", TIMEOUT.as_secs())),

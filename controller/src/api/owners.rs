@@ -2,10 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use roster_controller_core::{
-    protocol::STACK_PROJECTS,
-    state::{ClusterState, Owner, Service},
-};
+use roster_controller_core::state::{ClusterState, Owner, Service};
 use roster_model::{
     collect::CollectBTree,
     id::{StackName, VolumeName},
@@ -23,12 +20,12 @@ const MAX_NAMES: usize = 10_000;
 /// The nodes take a shorter reference for a name, even if it has only hexadecimal digits.
 const MIN_ID_PREFIX: usize = 12;
 
-/// The project to store with an apply. `None` while a controller would drop it.
-pub(super) fn checked_project(state: &ClusterState, project: Option<String>) -> Result<Option<String>, Status> {
+/// The project to store with an apply.  
+pub(super) fn checked_project(project: Option<String>) -> Result<Option<String>, Status> {
     if project.as_ref().is_some_and(|project| project.len() > MAX_PROJECT) {
         return Err(Status::invalid_argument(format!("field project: is longer than {MAX_PROJECT} bytes")));
     }
-    Ok(project.filter(|_| state.controllers_support(STACK_PROJECTS)))
+    Ok(project)
 }
 
 pub(super) fn list(

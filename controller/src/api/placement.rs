@@ -22,12 +22,7 @@ use roster_util::task::blocking;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
-use super::{
-    Api, Reply, checked_stack,
-    containers::targets,
-    read,
-    version_gate::{FEATURES, all_know},
-};
+use super::{Api, Reply, checked_stack, containers::targets, read};
 use crate::{
     forward::requester,
     status::{invalid_id, refused, retry_safe},
@@ -51,7 +46,6 @@ impl Scheduler for Api {
     async fn rebalance(&self, request: Request<wire::RebalanceRequest>) -> Reply<wire::RebalanceResponse> {
         let requester = requester(&request)?;
         let state = self.cluster.read();
-        all_know(&state, FEATURES, "cannot spread services evenly")?;
         let services = services(&state, &request.into_inner().names)?;
         let plan = self.rebalancing(state, services).await?;
         // The other services are already as balanced as possible.

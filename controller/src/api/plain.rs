@@ -7,12 +7,9 @@ use std::{
     sync::Arc,
 };
 
-use roster_controller_core::{
-    protocol::{JOURNALD, PLAIN, UNLIMITED_PIDS},
-    state::{
-        ClusterState, Hold, Service,
-        command::{Command, ContainerChange},
-    },
+use roster_controller_core::state::{
+    ClusterState, Hold, Service,
+    command::{Command, ContainerChange},
 };
 use roster_controller_planner::node_for;
 use roster_model::{
@@ -39,7 +36,6 @@ use super::{
     filter::{Selection, resolve_node},
     images::{architectures, share},
     validate::{image_reference_allowed, validated},
-    version_gate::{all_know, all_support},
 };
 use crate::{
     dispatch::{
@@ -51,10 +47,6 @@ use crate::{
 
 /// Maximum size of `CreateContainerRequest.request`, which every snapshot contains.
 const MAX_REQUEST: usize = 256 << 10;
-
-pub(super) fn all_know_plain(state: &ClusterState) -> Result<(), Status> {
-    all_know(state, PLAIN, "does not know plain containers and stopped services")
-}
 
 /// Returns the container, the command that creates it, and warnings.
 pub(super) async fn creation(
@@ -107,7 +99,6 @@ pub(super) async fn creation(
     let volumes = checked.map_err(|invalid| invalid.of_container(&service.name))?.volumes;
 
     let state = api.cluster.read();
-    all_support(&state, spec.features())?;
     let cannot = |why: String| Status::failed_precondition(format!("cannot create the container: {why}"));
     let data = locality::Locations::find(&api.broker, &state, &spec.task).await;
     let is_mixed = architectures::is_mixed(&state);
@@ -124,15 +115,7 @@ pub(super) async fn creation(
     if is_mixed {
         spec.task.image = variant_id(api, &state, &image, &node).await?;
     }
-    let mut warnings = data.warnings(&spec.task, &node);
-    if spec.log_limits.journald && !state.controllers_support(JOURNALD) {
-        spec.log_limits.journald = false;
-        warnings.push("the log driver journald is ignored, because a controller runs an earlier release".to_owned());
-    }
-    if spec.unlimited_pids && !state.controllers_support(UNLIMITED_PIDS) {
-        spec.unlimited_pids = false;
-        warnings.push("the default process limit applies, because a controller runs an earlier release".to_owned());
-    }
+    let warnings = data.warnings(&spec.task, &node);
     spec.placement.constraints = vec![on_node(&node)];
     let name = match request.name {
         Some(name) => ContainerName::new(name).map_err(invalid_id)?,

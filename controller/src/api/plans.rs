@@ -14,7 +14,7 @@ use roster_model::{
     choice::Choice,
     collect::CollectBTree,
     id::{NodeId, ServiceId},
-    protocol::PROTOCOLS,
+    protocol::PROTOCOL,
     spec::{Mode, StackSpec},
 };
 use roster_proto::wire::{self, preview_request::Change};
@@ -45,7 +45,7 @@ impl Api {
         })
         .await;
         let (plan, choices) = planned?;
-        Ok(wire::PlanResponse { plan: Some(plan.into()), choices: to_wire(choices), protocol: *PROTOCOLS.end() })
+        Ok(wire::PlanResponse { plan: Some(plan.into()), choices: to_wire(choices), protocol: PROTOCOL })
     }
 
     pub(super) async fn preview_of(

@@ -1,9 +1,6 @@
 //! Creates or updates a single service, for clients that have no Compose file.
 
-use roster_controller_core::{
-    protocol::SAFE_UPDATES,
-    state::{ClusterState, command::Command},
-};
+use roster_controller_core::state::{ClusterState, command::Command};
 use roster_model::{
     collect::CollectBTree,
     id::{ServiceId, ServiceName},
@@ -12,7 +9,7 @@ use roster_model::{
 use roster_proto::wire;
 use tonic::{Request, Response, Status};
 
-use super::{Api, Reply, certificates, history, partial_stack::whole_stack, plain, validate::validated, version_gate};
+use super::{Api, Reply, certificates, history, partial_stack::whole_stack, plain, stored_form, validate::validated};
 use crate::{
     forward::requester,
     status::{invalid_id, malformed},
@@ -34,17 +31,15 @@ pub(super) async fn put(api: &Api, request: Request<wire::PutServiceRequest>) ->
             Some(_) => Status::failed_precondition(format!("update out of sequence: {id} has changed; read it again")),
         });
     }
-    let mut stack = version_gate::known_to_all(&state, validated(stack)?)?;
+    let mut stack = stored_form::of_stack(&state, validated(stack)?);
     certificates::check_stack(&api.vault, &state, &stack).await?;
-    let record = history::record(&state, &stack, by, None)?;
+    let record = Some(history::record(&stack, by, None)?);
     // Applying the others would start those that are stopped, and give them secrets that were replaced meanwhile.
     stack.services.retain(|name, _| *name == id.name);
     let mut found = Box::new(api.findings(&state, &stack, Default::default(), true).await);
-    if state.controllers_support(SAFE_UPDATES) {
-        // For this service itself, the entry would also decide what its update rolls back to.
-        deployed_before.remove(&id.name);
-        found.never_up.extend(deployed_before);
-    }
+    // For this service itself, the entry would also decide what its update rolls back to.
+    deployed_before.remove(&id.name);
+    found.never_up.extend(deployed_before);
     let command = Command::PutStack { stack, prune: false, base: Some(state.version), record, found };
     let changed = api.cluster.change_for(requester, command).await?;
     Ok(Response::new(wire::ChangeResponse { version: changed.version.0, notes: Vec::new() }))
@@ -53,7 +48,7 @@ pub(super) async fn put(api: &Api, request: Request<wire::PutServiceRequest>) ->
 /// The stack to plan: like the one that [`put`] applies, it has only this service.
 pub(super) fn stack_to_plan(state: &ClusterState, request: wire::PutServiceRequest) -> Result<StackSpec, Status> {
     let (id, stack) = stack(state, request)?;
-    let mut stack = version_gate::known_to_all(state, validated(stack)?)?;
+    let mut stack = stored_form::of_stack(state, validated(stack)?);
     stack.services.retain(|name, _| *name == id.name);
     Ok(stack)
 }

@@ -10,12 +10,7 @@ use roster_model::{collect::CollectBTree, id::ServiceId};
 use roster_proto::wire::{self, change_rollout_request::Action};
 use tonic::{Request, Response, Status};
 
-use super::{
-    Api, Reply,
-    filter::Selection,
-    images::resolve::refuse_missing,
-    version_gate::{FEATURES, all_know},
-};
+use super::{Api, Reply, filter::Selection, images::resolve::refuse_missing};
 use crate::forward::requester;
 
 pub(super) async fn change_rollout(
@@ -47,7 +42,6 @@ pub(super) fn command(
         Action::Undo => RolloutAction::Undo,
         Action::Unspecified => return Err(Status::invalid_argument("field action: is missing")),
     };
-    all_know(state, FEATURES, "cannot do this")?;
     let services = services(state, &request.target)?;
     if action == RolloutAction::Undo {
         refuse_second_writer(state, &services)?;

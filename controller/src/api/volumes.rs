@@ -33,13 +33,7 @@ use roster_proto::wire::{
 use tonic::{Request, Response, Status, Streaming};
 
 pub(super) use self::restores::roll_back;
-use super::{
-    Api, Reply, ReplyStream,
-    files::is_viewer,
-    refusals,
-    validate::validated_volume,
-    version_gate::{FEATURES, all_know},
-};
+use super::{Api, Reply, ReplyStream, files::is_viewer, refusals, validate::validated_volume};
 use crate::{
     dispatch::broker::{AskErrors, Broker, NodeRequestError},
     forward::requester,
@@ -90,7 +84,6 @@ impl Volumes for Api {
         let volume = VolumeName::new(name).map_err(invalid_id)?;
         let spec = VolumeSpec { external: false, ..spec.unwrap_or_default().into() };
         validated_volume(&volume, &spec).map_err(Status::invalid_argument)?;
-        all_know(&self.cluster.read(), FEATURES, "does not know volumes")?;
         self.change(requester, Command::CreateVolume { volume, spec }).await
     }
 
@@ -98,7 +91,6 @@ impl Volumes for Api {
         let requester = requester(&request)?;
         let wire::RemoveVolumesRequest { names, force } = request.into_inner();
         let state = self.cluster.read();
-        all_know(&state, FEATURES, "does not know volumes")?;
         let (copies, names): (Vec<_>, Vec<_>) =
             parsed(names)?.into_iter().partition(|it| state.volume_copies.contains_key(it));
         let here = if names.is_empty() { Vec::new() } else { on_nodes(&self.broker, &state, &names, false).await };

@@ -21,7 +21,6 @@ use rand::seq::SliceRandom;
 use roster_controller_core::state::ClusterState;
 use roster_model::{
     architecture::{normalize, runs},
-    feature::Feature,
     id::NodeId,
     image::ImageConfig,
     task::TaskState,
@@ -211,7 +210,7 @@ impl Search {
     }
 
     fn is_able(&self, state: &ClusterState, node: &NodeId) -> bool {
-        *node != self.node && state.node_is_ready(node) && state.node_knows(node, Feature::Builds)
+        *node != self.node && state.node_is_ready(node)
     }
 }
 

@@ -24,7 +24,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl SessionTask {
     pub(super) async fn visit(&mut self) -> Result<(), Status> {
-        let Hello { node, was_refused, .. } = self.hello().await?;
+        let hello = self.hello().await?;
+        self.dispatcher.check_release(&hello)?;
+        let Hello { node, was_refused, .. } = hello;
         if was_refused {
             return Err(retry_safe("there is no leader, and another host may be this node"));
         }

@@ -3,10 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::{Mutex, MutexGuard};
-use roster_controller_core::{
-    protocol::LOST_LEDGERS,
-    state::command::{Command, DataInventory},
-};
+use roster_controller_core::state::command::{Command, DataInventory};
 use roster_model::{
     collect::CollectBTree,
     id::{NodeId, Version},
@@ -51,12 +48,12 @@ impl Dispatcher {
         // A node that was never Ready may still have the set of another cluster.
         let Some(node) = state.nodes.get(id).filter(|node| node.since != node.joined) else { return Ok(()) };
         let has_global_volumes = || state.volumes.values().any(|volume| volume.per_node.contains(id));
-        if seen == Version(0) && has_global_volumes() && state.controllers_support(LOST_LEDGERS) {
+        if seen == Version(0) && has_global_volumes() {
             let found = DataInventory { without_ledger: [id.clone()].into(), ..DataInventory::default() };
             return self.commit(id, Command::NoteFindings { found }).await;
         }
         let is_lost = seen > initial.unwrap_or(node.generation) || state.lost_changes.is_skipped(seen);
-        if !is_lost || !state.records_lost_changes() {
+        if !is_lost {
             return Ok(());
         }
         let found = DataInventory {

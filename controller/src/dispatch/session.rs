@@ -8,20 +8,17 @@
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use roster_controller_core::{
-    protocol::CONFIRMED_GRANTS,
-    state::{CertificateHolder, ClusterState, Security, command::Command, controllers::ControllerInfo},
+use roster_controller_core::state::{
+    CertificateHolder, ClusterState, Security, command::Command, controllers::ControllerInfo,
 };
 use roster_model::{
     assignment::AssignmentSet,
-    cause::StopReason,
     collect::CollectBTree,
-    feature::Feature,
     id::{NodeId, PeerId, Version},
     node::{NodeDescription, NodeState},
     task::{Desired, TaskReport},
 };
-use roster_proto::{AGENT_PROTOCOLS, convert::ConvertError, wire};
+use roster_proto::{convert::ConvertError, wire};
 use tokio::sync::{mpsc, watch};
 use tonic::{Status, Streaming};
 
@@ -30,7 +27,7 @@ use super::{
     remote::{self, RouteBatching},
     sessions::{Hello, OpenSession, Outbound, Session, send},
 };
-use crate::{auth::is_root_here, forward::Origin, status::malformed};
+use crate::{auth::is_root_here, forward::Origin, old_agents, status::malformed};
 
 /// Status batches that were read but not yet proposed. An agent that sends more is blocked.
 const BATCH_QUEUE: usize = 64;
@@ -91,10 +88,13 @@ impl SessionTask {
 
     async fn run_session(&mut self) -> Result<(), Status> {
         let hello = self.hello().await?;
+        if let Err(refusal) = self.dispatcher.check_release(&hello) {
+            self.dispatcher.keep_under_maintenance(&hello.node).await?;
+            return Err(refusal);
+        }
         duplicate::check(&self.dispatcher, &hello).await?;
-        let Hello { node, description, protocol, generation, instance, certificate_serial, .. } = hello;
-        let knows = |wanted: Feature| description.features.iter().any(|feature| feature == wanted.name());
-        let (overlays, measures) = (knows(Feature::Overlay), knows(Feature::Autoscale));
+        let Hello { node, description, generation, instance, certificate_serial, .. } = hello;
+        let was_refused = old_agents::is_refused(&self.dispatcher.cluster.read(), &node);
         self.dispatcher.register(&node, description).await?;
         self.dispatcher.detect_lost_changes(&node, generation).await?;
         confirm_certificate(&self.dispatcher, &node, certificate_serial).await?;
@@ -103,7 +103,7 @@ impl SessionTask {
         if !instance.is_empty() {
             session.instance.get_or_init(|| instance);
         }
-        let end = self.serve_session(&session, protocol, overlays, measures).await;
+        let end = self.serve_session(&session, was_refused).await;
         tracing::info!(node = %session.node, "an agent's session ended");
         end
     }
@@ -127,15 +127,6 @@ impl SessionTask {
         let node: NodeId = hello.node.parse().map_err(|error| Status::invalid_argument(format!("Hello: {error}")))?;
         let description: NodeDescription = hello.description.unwrap_or_default().try_into().map_err(malformed)?;
         check_origin(self.origin.as_ref(), &node)?;
-        if !AGENT_PROTOCOLS.contains(&hello.protocol) {
-            let refusal = protocol_mismatch(&node, &description, hello.protocol);
-            self.dispatcher.cluster.refusals().record(
-                roster_tls::Role::Agent,
-                node.as_str(),
-                refusal.message().to_owned(),
-            );
-            return Err(refusal);
-        }
         tracing::debug!(%node, generation = hello.generation, "hello");
         Ok(Hello {
             node,
@@ -148,13 +139,8 @@ impl SessionTask {
         })
     }
 
-    async fn serve_session(
-        &mut self,
-        session: &Session,
-        protocol: u32,
-        overlays: bool,
-        measures: bool,
-    ) -> Result<(), Status> {
+    /// `was_refused`: the node is under maintenance because its previous agent was too old.
+    async fn serve_session(&mut self, session: &Session, was_refused: bool) -> Result<(), Status> {
         let dispatcher = &self.dispatcher;
         let (batches, proposals) = mpsc::channel(BATCH_QUEUE);
         let (beats, beats_here) = watch::channel(0);
@@ -163,10 +149,10 @@ impl SessionTask {
             end = receive(dispatcher, session, &mut self.inbound, batches, beats) => end,
             end = confirm(dispatcher, session, beats_here) => end,
             end = report(dispatcher, session, proposals) => end,
-            end = assign(dispatcher, session, protocol, overlays.then_some(&routes)) => end,
-            // An older agent would close the session on an unknown message.
-            end = remote::tell(dispatcher, session, &routes), if overlays => end,
-            end = measure::tell(dispatcher, session), if measures => end,
+            end = assign(dispatcher, session, &routes) => end,
+            end = remote::tell(dispatcher, session, &routes) => end,
+            end = measure::tell(dispatcher, session) => end,
+            Err(error) = dispatcher.end_maintenance_when_ready(&session.node), if was_refused => Err(error.into()),
             () = session.closed().cancelled() => {
                 Err(Status::aborted("a newer session of this node replaced this one: two agents may have its name"))
             }
@@ -185,18 +171,6 @@ pub(super) fn check_origin(origin: Option<&Origin>, node: &NodeId) -> Result<(),
         }
         _ => Ok(()),
     }
-}
-
-/// The error for a protocol mismatch. It says which side to upgrade.
-fn protocol_mismatch(node: &NodeId, description: &NodeDescription, protocol: u32) -> Status {
-    let (oldest, newest) = AGENT_PROTOCOLS.into_inner();
-    let what = if protocol > newest { "upgrade the controllers before the agents" } else { "upgrade the agent" };
-    Status::failed_precondition(format!(
-        "the agent of node {node} (release {:?}) speaks version {protocol} of the protocol, this controller (release {}) \
-         versions {oldest} to {newest}: {what}",
-        description.agent_version,
-        env!("CARGO_PKG_VERSION"),
-    ))
 }
 
 /// Reads until the agent closes its side or stays silent for too long.
@@ -253,7 +227,7 @@ async fn confirm_certificate(dispatcher: &Dispatcher, node: &NodeId, serial: Str
     let (state, holder) = (dispatcher.cluster.read(), CertificateHolder::Agent(node.to_string()));
     let is_unconfirmed =
         state.security.grants.get(&holder).is_some_and(|grant| grant.serial == serial && grant.request != [0; 32]);
-    if is_unconfirmed && state.controllers_support(CONFIRMED_GRANTS) {
+    if is_unconfirmed {
         dispatcher.commit(node, Command::ConfirmGrant { holder, serial }).await?;
     }
     Ok(())
@@ -322,13 +296,8 @@ async fn await_architecture_lookup(dispatcher: &Dispatcher, node: &NodeId) -> Re
 }
 
 /// Sends the node's assignment set, then a diff for every generation observed; also the cluster's controllers and CAs
-/// whenever they change. A slow agent skips generations. `routes` is `None` if the agent gets no routing updates.
-async fn assign(
-    dispatcher: &Dispatcher,
-    session: &Session,
-    protocol: u32,
-    routes: Option<&RouteBatching>,
-) -> Result<(), Status> {
+/// whenever they change. A slow agent skips generations.  
+async fn assign(dispatcher: &Dispatcher, session: &Session, routes: &RouteBatching) -> Result<(), Status> {
     await_architecture_lookup(dispatcher, &session.node).await?;
     let mut states = dispatcher.cluster.watch();
     let mut sent: Option<AssignmentSet> = None;
@@ -357,12 +326,10 @@ async fn assign(
                 || state.has_new_restart_policies(&previous, it)
                 || !previous.services.ptr_eq(&state.services) && is_scaled_up_from_one(it, &state)
         }) {
-            let mut next = for_protocol(protocol, state.assignment_set(&session.node));
+            let mut next = state.assignment_set(&session.node);
             state.add_restart_policies(&mut next);
             state.add_start_settings(&node.id, &mut next);
-            if let Some(routes) = routes
-                && sent.as_ref().is_some_and(|sent| stops_more(sent, &next) || joins_network(sent, &next))
-            {
+            if sent.as_ref().is_some_and(|sent| stops_more(sent, &next) || joins_network(sent, &next)) {
                 // The node must route its ports and DNS names to the replacements before it stops its own tasks, and
                 // must know a network's other replicas before it starts a client of them.
                 routes.flush(state.version).await;
@@ -407,16 +374,6 @@ fn joins_network(sent: &AssignmentSet, next: &AssignmentSet) -> bool {
 fn stops_more(sent: &AssignmentSet, next: &AssignmentSet) -> bool {
     let ran = |task| sent.tasks.get(task).is_some_and(|before| before.desired == Desired::Run);
     next.tasks.iter().any(|(task, assignment)| assignment.desired != Desired::Run && ran(task))
-}
-
-/// Protocol 1 has no stop reason for restarts, so such an agent is told that the task was updated.
-fn for_protocol(protocol: u32, mut set: AssignmentSet) -> AssignmentSet {
-    if protocol < 2 {
-        for assignment in set.tasks.values_mut().filter(|task| task.desired == Desired::Stop(StopReason::Restarted)) {
-            assignment.desired = Desired::Stop(StopReason::Updated);
-        }
-    }
-    set
 }
 
 type SentClusterInfo = (OrdMap<PeerId, Arc<ControllerInfo>>, Arc<Security>);

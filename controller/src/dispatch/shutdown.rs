@@ -2,10 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use roster_controller_core::{
-    protocol::{FALLBACK, WRITTEN_VOLUMES},
-    state::command::{Command, DataInventory},
-};
+use roster_controller_core::state::command::{Command, DataInventory};
 use roster_model::{
     collect::CollectBTree,
     id::{NodeId, TaskId, VolumeName},
@@ -48,7 +45,7 @@ pub(super) async fn record(
         {
             let found = DataInventory { as_sent: vec![(name, epoch, false)], ..DataInventory::default() };
             dispatcher.commit(&node, Command::NoteFindings { found }).await?;
-        } else if state.controllers_support(WRITTEN_VOLUMES) && state.is_new_write(&node, &name) {
+        } else if state.is_new_write(&node, &name) {
             written.push((node.clone(), name, Some(true)));
         }
     }
@@ -60,7 +57,7 @@ pub(super) async fn record(
     let stopping: BTreeSet<TaskId> =
         request.stopping.into_iter().map(TaskId::new).try_collect_set().map_err(invalid_id)?;
     let command = Command::NoteShutdown { node: node.clone(), stopping };
-    if state.controllers_support(FALLBACK) && !dispatcher.is_redundant(&node, &command) {
+    if !dispatcher.is_redundant(&node, &command) {
         dispatcher.commit(&node, command).await?;
     }
     Ok(wire::ShutdownResponse { heartbeat_period: micros(dispatcher.liveness.period()) })

@@ -65,8 +65,7 @@ pub(crate) fn sign_after_revocation(
         Some(until) => until.plus(Duration::from_secs(1)).max(issued),
         None => issued,
     };
-    let logical_time =
-        state.supports_late_renewal().then(|| state.security.next_logical_time(&holder(role, name), earliest));
+    let logical_time = Some(state.security.next_logical_time(&holder(role, name), earliest));
     let certificate = authority.sign_with_logical_time(request, &subject, lifetime, now, logical_time)?;
     let read = Certificate::read(&certificate)?;
     let grant = Grant {

@@ -1,11 +1,8 @@
 //! Corrects the stored times when the leader's wall clock is stepped, or when an earlier leader's was ahead.
 
-use roster_controller_core::{
-    protocol::COLD_START,
-    state::{
-        ClusterState,
-        command::{Command, Entry, Outcome},
-    },
+use roster_controller_core::state::{
+    ClusterState,
+    command::{Command, Entry, Outcome},
 };
 use roster_model::id::Version;
 use roster_util::error::chain;
@@ -34,7 +31,7 @@ async fn lead(cluster: &Cluster) -> Result<(), Stopped> {
     let mut last = Reading::now();
     let mut pending = Some(Correction::FutureTimes);
     loop {
-        if let Some(correction) = pending.take_if(|_| cluster.read().controllers_support(COLD_START))
+        if let Some(correction) = pending.take()
             && let Err(error) = correct(cluster, correction).await
         {
             tracing::warn!(error = chain(&error), "cannot correct the stored times; trying again");

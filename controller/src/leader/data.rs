@@ -18,7 +18,6 @@ use roster_controller_core::state::{
 use roster_model::{
     assignment::VolumeIdentity,
     collect::CollectBTree,
-    feature::Feature,
     id::{NodeId, ServiceId, Version, VolumeName},
     node::Availability,
     task::Task,
@@ -82,9 +81,7 @@ impl Data {
         let (mut states, mut cache) = (self.cluster.watch(), QueryCache::default());
         loop {
             let state = states.borrow_and_update().clone();
-            if state.tracks_data() {
-                self.round(&state, &mut cache).await;
-            }
+            self.round(&state, &mut cache).await;
             tokio::time::sleep(MIN_INTERVAL).await;
             if let Ok(changed) = tokio::time::timeout(interval(&state), states.changed()).await {
                 changed.map_err(|_| Stopped)?;
@@ -120,16 +117,12 @@ impl Data {
         state: &ClusterState,
         sent: &mut BTreeMap<NodeId, Identities>,
     ) -> BTreeSet<(NodeId, VolumeName, Version)> {
-        sent.retain(|node, _| state.node_is_ready(node) && state.node_knows(node, Feature::VolumeIdentity));
+        sent.retain(|node, _| state.node_is_ready(node));
         let changed = identities(state).into_iter().filter(|(node, identities)| sent.get(node) != Some(identities));
-        let (supported, unsupported): (Vec<_>, Vec<_>) =
-            changed.partition(|(node, _)| state.node_knows(node, Feature::VolumeIdentity));
-        let requests = supported.into_iter().map(|(node, identities)| self.send_to_node(node, identities));
+        let requests = changed.map(|(node, identities)| self.send_to_node(node, identities));
         let delivered: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
         let mut renamed = BTreeSet::new();
-        // An older agent renames nothing, but its data counts as renamed too. It writes no marks, so after its upgrade,
-        // a new volume with that name would look like the abandoned one.
-        for (node, identities) in delivered.iter().chain(&unsupported) {
+        for (node, identities) in &delivered {
             for (name, identity) in identities {
                 if let Some(version) = identity.abandoned_before {
                     renamed.insert((node.clone(), name.clone(), version));
@@ -202,7 +195,7 @@ fn started_task_to_inspect<'a>(state: &'a ClusterState, service: &'a Service) ->
     for task in state.tasks_of(&service.id) {
         let Some(node) = &task.node else { continue };
         let has_started = task.spec_version == service.spec_version && task.status.started.is_some();
-        if has_started && state.node_is_ready(node) && state.node_knows(node, Feature::Volumes) {
+        if has_started && state.node_is_ready(node) {
             return Some((task, node));
         }
     }

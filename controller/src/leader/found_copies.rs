@@ -15,17 +15,13 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_controller_core::{
-    protocol::{RECOVERY, SNAPSHOTS},
-    state::{
-        ClusterState, CopyReason, VolumeCopy,
-        command::{Command, DataInventory},
-    },
+use roster_controller_core::state::{
+    ClusterState, CopyReason, VolumeCopy,
+    command::{Command, DataInventory},
 };
 use roster_model::{
     cause::Cause,
     collect::CollectBTree,
-    feature::Feature,
     id::{NodeId, Version, VolumeName},
     node::Node,
     report::NodeVolume,
@@ -129,9 +125,9 @@ async fn lead(cluster: &Cluster, broker: &Arc<Broker>) -> Result<(), Stopped> {
             searched.clear();
             last_full_search = Instant::now();
         }
-        searched.retain(|node, _| can_search(&state, node));
+        searched.retain(|node, _| state.node_is_ready(node));
         let mut due = Vec::new();
-        for node in state.nodes.values().filter(|node| can_search(&state, &node.id)) {
+        for node in state.nodes.values().filter(|node| state.node_is_ready(&node.id)) {
             let trigger = SearchTrigger::new(&state, node, cluster.now());
             if searched.insert(node.id.clone(), trigger) != Some(trigger) {
                 due.push(&node.id);
@@ -154,7 +150,7 @@ async fn lead(cluster: &Cluster, broker: &Arc<Broker>) -> Result<(), Stopped> {
 
 /// The volumes on nodes that are not Ready, or that lack one of their volumes.
 fn unavailable_volumes(state: &ClusterState) -> BTreeSet<VolumeName> {
-    if state.volumes.is_empty() || !state.controllers_support(RECOVERY) {
+    if state.volumes.is_empty() {
         return BTreeSet::new();
     }
     let waiting_tasks = state.tasks.values().filter(|task| waits_for_missing_volume(task));
@@ -168,10 +164,6 @@ fn waits_for_missing_volume(task: &Task) -> bool {
     !task.status.state.is_terminal() && matches!(task.status.cause, Some(Cause::VolumeMissing { .. }))
 }
 
-fn can_search(state: &ClusterState, node: &NodeId) -> bool {
-    state.controllers_support(SNAPSHOTS) && state.node_is_ready(node) && state.node_knows(node, Feature::Snapshots)
-}
-
 /// Lists the node's volume directories, and corrects the cluster's records. `just_renamed` is a directory that the
 /// caller has just made the agent set aside, and which is therefore its volume's newest copy.
 pub(crate) async fn search(
@@ -181,7 +173,7 @@ pub(crate) async fn search(
     just_renamed: Option<&str>,
 ) -> Result<(), Failure> {
     let before = cluster.read();
-    if !can_search(&before, node) {
+    if !before.node_is_ready(node) {
         return Ok(());
     }
     let Ok(responses) = timeout(RESPONSE_TIMEOUT, survey::send_query(broker, node, survey::listing([], false))).await

@@ -14,8 +14,8 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_controller_core::{protocol::IMAGE_ARCHITECTURES, state::ClusterState};
-use roster_model::{feature::Feature, id::NodeId, image::ImageName, node::Availability};
+use roster_controller_core::state::ClusterState;
+use roster_model::{id::NodeId, image::ImageName, node::Availability};
 use roster_proto::wire::{self, request::Request};
 use tokio::{
     sync::watch,
@@ -71,19 +71,16 @@ impl StoredImage {
 /// The parts of the state whose change makes a lookup of architectures necessary.
 #[derive(Debug, PartialEq, Eq)]
 struct LookupInputs {
-    /// The Ready nodes, with whether each reports architectures.
-    nodes: Vec<(NodeId, bool)>,
+    ready_nodes: Vec<NodeId>,
     /// The architectures of all nodes, including those that are joining.
     architectures: BTreeSet<String>,
-    can_record: bool,
 }
 
 impl LookupInputs {
     fn new(state: &ClusterState) -> Self {
-        let ready = state.nodes.keys().filter(|node| state.node_is_ready(node));
-        let nodes = ready.map(|node| (node.clone(), state.node_knows(node, Feature::ImageArchitectures))).collect();
+        let ready_nodes = state.nodes.keys().filter(|node| state.node_is_ready(node)).cloned().collect();
         let architectures = state.nodes.values().map(|node| node.description.architecture.clone()).collect();
-        Self { nodes, architectures, can_record: state.controllers_support(IMAGE_ARCHITECTURES) }
+        Self { ready_nodes, architectures }
     }
 }
 
@@ -169,10 +166,7 @@ impl Images {
         // Choose a different node each time, because the previous one's disk may be full.
         let seed = format!("{:x}", rand::random::<u64>());
         let to = share::lacking(&state, architecture, &sources, share::Reach::OnDemand, &seed);
-        let to: Vec<NodeId> = to
-            .into_iter()
-            .filter(|node| state.node_knows(node, Feature::DirectImages) && !image.nodes.contains(node))
-            .collect();
+        let to: Vec<NodeId> = to.into_iter().filter(|node| !image.nodes.contains(node)).collect();
         if to.is_empty() {
             return;
         }
@@ -207,7 +201,7 @@ async fn collect_copies(
     };
     let mut requests = Vec::new();
     for node in state.nodes.keys() {
-        if state.node_is_ready(node) && state.node_knows(node, Feature::DirectImages) {
+        if state.node_is_ready(node) {
             let request = wire::ImageCare { in_use: in_use.clone(), surplus: before.surplus(state, node) };
             requests.push(prune_and_list(broker, node, request));
         }
@@ -244,7 +238,7 @@ pub(crate) async fn only_on(state: &ClusterState, broker: &Arc<Broker>, node: &N
     let (copies, responded) = collect_copies(state, broker, &ImageInventory::default()).await;
     let keys = copies.select(|holders| holders.iter().eq([node]));
     let names = keys.iter().filter_map(|key| copies.0[key].reference().cloned()).collect();
-    (responded.contains(node) || !state.node_knows(node, Feature::DirectImages)).then_some(names)
+    responded.contains(node).then_some(names)
 }
 
 fn is_drained(state: &ClusterState, node: &NodeId) -> bool {

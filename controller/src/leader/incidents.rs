@@ -10,10 +10,7 @@ mod watch;
 use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use roster_controller_core::{
-    protocol::FEATURES,
-    state::{ClusterState, command::Command},
-};
+use roster_controller_core::state::{ClusterState, command::Command};
 use roster_model::{id::NodeId, incident::Incident, task::TaskReport};
 use roster_proto::wire;
 use roster_util::error::chain;
@@ -85,10 +82,6 @@ impl Incidents {
                     changed.map_err(|_| Stopped)?;
                     let state = states.borrow_and_update().clone();
                     closed.extend(self.observe(&state));
-                    if state.controllers.values().any(|controller| controller.protocol < FEATURES) {
-                        // Older controllers could not store incidents.
-                        closed.clear();
-                    }
                 }
                 () = async { if let Some(writing) = &mut writing { writing.await } }, if writing.is_some() => {
                     writing = None;

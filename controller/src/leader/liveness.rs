@@ -16,13 +16,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use imbl::OrdMap;
 use parking_lot::Mutex;
-use roster_controller_core::{
-    protocol::COLD_START,
-    state::{
-        ClusterState,
-        command::{Command, CommandError},
-        is_mass_failure,
-    },
+use roster_controller_core::state::{
+    ClusterState,
+    command::{Command, CommandError},
+    is_mass_failure,
 };
 use roster_model::{
     id::NodeId,
@@ -37,6 +34,7 @@ use super::{Stopped, whenever_leading};
 use crate::{
     cluster::{ChangeError, Cluster},
     config::MISSED_HEARTBEATS,
+    old_agents,
 };
 
 /// Delay before retrying a failed write.
@@ -160,8 +158,12 @@ impl Liveness {
             let state = states.borrow_and_update().clone();
             let nodes = state.nodes.values().map(|node| MonitoredNode::new(&state, node));
             let mut transitions = self.evaluate(nodes, pauses.running_since(now), now);
+            // An agent that is too old may not have tried to connect yet.
+            let refused = transitions.down.iter().filter(|node| old_agents::is_refused(&state, node));
+            transitions.maintenance =
+                refused.filter_map(|node| old_agents::extend_maintenance(&state, node, cluster.now())).collect();
             // The replicas of an only node have nowhere else to go.
-            if state.nodes.len() > 1 && state.controllers_support(COLD_START) {
+            if state.nodes.len() > 1 {
                 transitions.awaited = transitions.down.extract_if(.., |node| self.is_awaited(node)).collect();
             }
             let wake = if persist(cluster, &transitions).await { Some(now + RETRY) } else { transitions.next };
@@ -239,6 +241,8 @@ impl Liveness {
 /// The changes of nodes' states that are due.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct NodeTransitions {
+    /// The commands that put nodes under maintenance before they are Down.
+    maintenance: Vec<Command>,
     down: Vec<NodeId>,
     /// Silent nodes that are probably still booting after a cold start. They are Down too.
     awaited: Vec<NodeId>,
@@ -260,7 +264,7 @@ impl NodeTransitions {
         let fenced = self.fenced.iter().map(|node| Command::SetNodeFenced { node: node.clone() });
         let awaited = (!self.awaited.is_empty()).then(|| Command::AwaitNodes { nodes: self.awaited.clone() });
         let overdue = self.overdue.iter().map(|node| Command::SetNodeOverdue { node: node.clone() });
-        awaited.into_iter().chain(down).chain(fenced).chain(overdue)
+        self.maintenance.iter().cloned().chain(awaited).chain(down).chain(fenced).chain(overdue)
     }
 }
 

@@ -11,7 +11,7 @@ use roster_util::error::chain;
 use tokio::time::Instant;
 
 use super::{Stopped, usage::UsageStore, whenever_leading};
-use crate::{api::version_gate, cluster::Cluster};
+use crate::cluster::Cluster;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Hysteresis, in percent: how far past a quarter's boundary the load must be to change the level.
@@ -38,9 +38,6 @@ impl NodeLoad {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let state = self.cluster.read();
-            if !version_gate::all_know_features(&state) {
-                continue;
-            }
             let now = Instant::now();
             let mut nodes = BTreeMap::new();
             for node in state.nodes.values() {

@@ -13,10 +13,7 @@ mod tests;
 
 use std::{collections::BTreeSet, slice, sync::Arc, time::Duration};
 
-use roster_controller_core::{
-    protocol::STACK_SNAPSHOTS,
-    state::{ClusterState, CopyReason, SnapshotStep, VolumeCopy, command::Command},
-};
+use roster_controller_core::state::{ClusterState, CopyReason, SnapshotStep, VolumeCopy, command::Command};
 use roster_model::{collect::CollectBTree, id::VolumeName, report::CopyRole};
 use roster_proto::wire;
 use tokio::{sync::watch, time::sleep};
@@ -89,12 +86,7 @@ impl Snapshots {
     async fn take_groups(&self, request: &SnapshotRequest, groups: &[Group]) -> GroupResults {
         let mut outcome = GroupResults { results: Vec::new(), why_not_simultaneous: None };
         if groups.len() > 1 {
-            let supported = moment::check_support(&self.cluster.read(), groups);
-            let together = match supported {
-                Ok(()) => self.take_with_retries(request, groups, ATTEMPTS).await,
-                Err(failure) => Err(failure),
-            };
-            match together {
+            match self.take_with_retries(request, groups, ATTEMPTS).await {
                 Ok(responses) => return GroupResults { results: responses.into_iter().map(Ok).collect(), ..outcome },
                 Err(failure) => outcome.why_not_simultaneous = Some(failure.to_string()),
             }
@@ -113,7 +105,6 @@ impl Snapshots {
             }
         }
         if let Some(cause) = outcome.why_not_simultaneous.clone()
-            && self.cluster.read().controllers_support(STACK_SNAPSHOTS)
             && let Err(error) = self.step(SnapshotStep::NoteSeparate { volume: groups[0].name.clone(), cause }).await
         {
             tracing::warn!(%error, "cannot record that snapshots are not of one moment");

@@ -11,12 +11,9 @@ use std::{
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use roster_controller_core::{
-    protocol::SAFE_UPDATES,
-    state::{
-        ClusterState, MoveOptions, MovePhase, MoveStep, VolumeCopy, VolumeMove,
-        command::{Command, CommandError},
-    },
+use roster_controller_core::state::{
+    ClusterState, MoveOptions, MovePhase, MoveStep, VolumeCopy, VolumeMove,
+    command::{Command, CommandError},
 };
 use roster_controller_planner::{Revert, VolumeGroup};
 use roster_model::{id::Version, units::HumanDuration};
@@ -53,7 +50,6 @@ pub struct MoveProgress {
     pub waits_for: String,
     /// The move waits for a disruption budget.
     pub is_blocked: bool,
-    is_forced: bool,
     /// When the nodes last made progress; `None` until they have connected.
     pub(super) last_progress: Option<Instant>,
     /// The attempts that have failed before the first connection.
@@ -78,14 +74,9 @@ impl VolumeMoves {
         self.progress.lock().get(&id).cloned().unwrap_or_default()
     }
 
-    /// Lets the move ignore the disruption budgets. Beside controllers of earlier releases, only this leader knows
-    /// that.
+    /// Lets the move ignore the disruption budgets.  
     pub async fn force(&self, id: Version) -> Result<(), ChangeError> {
-        self.update(id, |progress| progress.is_forced = true);
-        if self.cluster.read().controllers_support(SAFE_UPDATES) {
-            self.cluster.change(Command::AdvanceMove { id, step: MoveStep::Force }).await?;
-        }
-        Ok(())
+        self.cluster.change(Command::AdvanceMove { id, step: MoveStep::Force }).await.map(drop)
     }
 
     fn update(&self, id: Version, change: impl FnOnce(&mut MoveProgress)) {
@@ -256,11 +247,7 @@ impl VolumeMoves {
         let stopping = self.stopping.lock().await;
         let state = self.cluster.read();
         if !self.must_wait(&state, volume_move)? {
-            let step = if state.controllers_support(SAFE_UPDATES) {
-                MoveStep::StopIfUnchanged { base: state.plan_base }
-            } else {
-                MoveStep::Stop
-            };
+            let step = MoveStep::StopIfUnchanged { base: state.plan_base };
             return match self.step(volume_move, step).await {
                 Err(ChangeError::Refused(CommandError::Stale { .. })) => Ok(false),
                 stopped => Ok(stopped.map(|()| true)?),
@@ -279,7 +266,7 @@ impl VolumeMoves {
         let group = validated_group(state, volume_move)?;
         let (reason, is_blocked) = if let Some(task) = group.awaited_task() {
             (Some(format!("{} must exit first; `rctl stop {}` stops it", task.name(), task.service)), false)
-        } else if volume_move.is_forced || self.progress(volume_move.id).is_forced {
+        } else if volume_move.is_forced {
             (None, false)
         } else if let Some(budget) = group.waits_for(&self.cluster.clock(state)) {
             (Some(format!("its replicas keep running, because the move needs {budget}")), true)

@@ -4,17 +4,11 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use roster_controller_core::{
-    protocol::{CONVERGENCE, WRITTEN_VOLUMES},
-    state::{
-        ClusterState, MovePhase,
-        command::{Command, DataInventory},
-    },
+use roster_controller_core::state::{
+    ClusterState, MovePhase,
+    command::{Command, DataInventory},
 };
-use roster_model::{
-    feature::Feature,
-    id::{NodeId, Version, VolumeName},
-};
+use roster_model::id::{NodeId, Version, VolumeName};
 use roster_proto::wire::{self, volume_answer::Answer, volume_request::Request};
 use tokio::time::{sleep, timeout};
 
@@ -65,13 +59,12 @@ impl Scope {
     fn new(state: &ClusterState) -> Self {
         let services = state.services.values().filter(|service| service.tracks_anonymous_volumes());
         let prefixes: Vec<_> = services.map(|service| VolumeName::prefix_of_service(&service.id)).collect();
-        let directories = if state.controllers_support(CONVERGENCE) { project_directories(state) } else { Vec::new() };
+        let directories = project_directories(state);
         let has_nothing_to_watch = prefixes.is_empty() && directories.is_empty();
-        if has_nothing_to_watch || !state.controllers_support(WRITTEN_VOLUMES) {
+        if has_nothing_to_watch {
             return Self::default();
         }
-        let nodes = survey::ready(state).into_iter().filter(|node| state.node_knows(node, Feature::WrittenVolumes));
-        Self { nodes: nodes.collect(), prefixes, directories }
+        Self { nodes: survey::ready(state), prefixes, directories }
     }
 }
 

@@ -47,7 +47,7 @@ pub enum LocalError {
     AgentToken,
     #[error("cannot join")]
     Enroll(#[source] roster_tls::EnrollError),
-    #[error("the cluster gave this controller no id: its controllers run an older release, upgrade them")]
+    #[error("the cluster gave this controller no id")]
     NoPeer,
     #[error(
         "this is the only controller that votes: leaving ends the cluster. Add another one first, or use --force to give \

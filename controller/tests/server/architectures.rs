@@ -8,7 +8,6 @@ use std::sync::{
 use bytes::Bytes;
 use roster_model::{
     cause::Cause,
-    feature::Feature,
     spec::{Mode, ServiceSpec, StackSpec},
     task::{Desired, Task},
 };
@@ -16,7 +15,7 @@ use roster_proto::wire::{self, answer_part::Part, failure::Kind, load_image_requ
 use tokio::task::JoinHandle;
 use tonic::Status;
 
-use crate::harness::{Agent, Controller, converged, hello};
+use crate::harness::{Agent, Controller, Images, converged, hello};
 
 const LOADED: &str = "loaded:1";
 /// The registry's images, with their architectures.
@@ -43,9 +42,7 @@ impl Cluster {
         let mut hello = hello(&architecture.replace('_', "-"));
         let description = hello.description.as_mut().expect("a description");
         description.architecture = architecture.to_owned();
-        let features = [Feature::SharedImages, Feature::ImageArchitectures, Feature::Builds];
-        description.features = features.map(|feature| feature.name().to_owned()).into();
-        let agent = Agent::join_with(self.controller.connect().await, hello).await;
+        let agent = Agent::join_with(self.controller.connect().await, hello, Images::AnsweredByTest).await;
         self.agents.push(tokio::spawn(serve(agent, architecture, self.registry_requests.clone())));
     }
 
@@ -202,11 +199,7 @@ async fn a_replica_without_a_matching_node_says_why_and_waits_for_one() {
 #[tokio::test]
 async fn one_query_gives_a_plan_the_id_and_the_architecture_of_a_loaded_image() {
     let controller = Controller::start().await;
-    let mut hello = hello("vm1");
-    let features = [Feature::SharedImages, Feature::ImageArchitectures, Feature::ImageIds];
-    hello.description.as_mut().expect("a description").features =
-        features.map(|feature| feature.name().to_owned()).into();
-    let mut agent = Agent::join_with(controller.connect().await, hello).await;
+    let mut agent = Agent::join_with(controller.connect().await, hello("vm1"), Images::AnsweredByTest).await;
     let mut queries = Vec::new();
     let respond = async {
         loop {

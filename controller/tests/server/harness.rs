@@ -1,5 +1,7 @@
 //! Test harness: a controller to start and stop, and a mock agent that follows its session.
 
+mod routine_requests;
+
 use std::{collections::BTreeMap, future::Future, path::Path, time::Duration};
 
 use clap::Parser;
@@ -20,11 +22,13 @@ use roster_tls::KeyAndRequest;
 use tempfile::TempDir;
 use tokio::{net::UnixStream, sync::mpsc, task::JoinHandle};
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::{
-    Status, Streaming,
+    Status,
     transport::{Channel, Endpoint},
 };
+
+pub(crate) use self::routine_requests::Images;
 
 /// Nothing here should take long; reaching this deadline means a bug.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(90);
@@ -174,7 +178,8 @@ pub(crate) struct Agent {
     pub(crate) requests: Vec<wire::Request>,
     pub(crate) cancelled: Vec<String>,
     messages: mpsc::Sender<wire::AgentMessage>,
-    session: Streaming<wire::ControllerMessage>,
+    session: mpsc::UnboundedReceiver<Result<wire::ControllerMessage, Status>>,
+    _reader: AbortOnDropHandle<()>,
     reported: BTreeMap<roster_model::id::TaskId, TaskState>,
     next_batch: u64,
     acknowledged: u64,
@@ -187,15 +192,17 @@ impl Agent {
     }
 
     pub(crate) async fn join_by(channel: Channel, node: &str) -> Self {
-        Self::join_with(channel, hello(node)).await
+        Self::join_with(channel, hello(node), Images::None).await
     }
 
-    pub(crate) async fn join_with(channel: Channel, hello: wire::Hello) -> Self {
+    pub(crate) async fn join_with(channel: Channel, hello: wire::Hello, images: Images) -> Self {
         let node = &hello.node.clone();
         let mut dispatch = DispatchClient::new(channel.clone());
         let (messages, stream) = mpsc::channel(16);
         send(&messages, wire::agent_message::Message::Hello(hello)).await;
-        let session = dispatch.session(ReceiverStream::new(stream)).await.expect("a session").into_inner();
+        let inbound = dispatch.session(ReceiverStream::new(stream)).await.expect("a session").into_inner();
+        let (unanswered, session) = mpsc::unbounded_channel();
+        let reader = tokio::spawn(routine_requests::answer(dispatch.clone(), inbound, images, unanswered));
         let mut agent = Self {
             dispatch,
             set: AssignmentSet::default(),
@@ -205,6 +212,7 @@ impl Agent {
             cancelled: Vec::new(),
             messages,
             session,
+            _reader: AbortOnDropHandle::new(reader),
             reported: BTreeMap::new(),
             next_batch: 1,
             acknowledged: 0,
@@ -230,8 +238,8 @@ impl Agent {
     }
 
     pub(crate) async fn receive(&mut self) -> Result<wire::ControllerMessage, Status> {
-        let message = within("a message of the session", self.session.message()).await?;
-        message.ok_or_else(|| Status::cancelled("the session ended"))
+        let message = within("a message of the session", self.session.recv()).await;
+        message.ok_or_else(|| Status::cancelled("the session ended"))?
     }
 
     /// Processes one message.
@@ -350,10 +358,11 @@ impl Agent {
 pub(crate) fn hello(node: &str) -> wire::Hello {
     let description = roster_model::node::NodeDescription {
         hostname: node.to_owned(),
+        agent_version: env!("CARGO_PKG_VERSION").to_owned(),
         capacity: roster_model::node::Capacity { nano_cpus: 4_000_000_000, memory: 8 << 30 },
         ..Default::default()
     };
-    let protocol = *roster_proto::AGENT_PROTOCOLS.end();
+    let protocol = roster_proto::AGENT_PROTOCOL;
     wire::Hello { node: node.to_owned(), description: Some(description.into()), protocol, ..Default::default() }
 }
 

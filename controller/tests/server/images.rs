@@ -242,14 +242,6 @@ async fn a_refused_removal_reaches_no_node() {
     checked(&mut two, failure(Kind::Precondition)).await;
     assert_eq!(error(removal).await, "node vm2: no (nothing was removed)");
 
-    // An older agent cannot check, and refuses the removal itself.
-    let removal = remove(&controller);
-    checked(&mut one, nothing_lost()).await;
-    checked(&mut two, failure(Kind::Invalid)).await;
-    let request = two.next_request().await;
-    two.answer(&request, vec![failure(Kind::Precondition)]).await.expect("answered");
-    assert_eq!(error(removal).await, "node vm2: no");
-
     // A container starts between the check and the removal.
     let removal = remove(&controller);
     checked(&mut one, nothing_lost()).await;

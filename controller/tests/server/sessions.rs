@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::harness::{Agent, Controller, converged, hello, nodes, stack, within};
+use crate::harness::{Agent, Controller, Images, converged, hello, nodes, stack, within};
 
 async fn first_error(controller: &Controller, messages: Vec<Message>) -> Status {
     let messages = messages.into_iter().map(|message| wire::AgentMessage { message: Some(message) });
@@ -164,13 +164,42 @@ async fn a_heartbeat_may_bring_a_new_description() {
 #[tokio::test]
 async fn an_agent_with_an_incompatible_protocol_is_refused_with_advice() {
     let controller = Controller::start().await;
-    let newest = *roster_proto::AGENT_PROTOCOLS.end();
-    for (protocol, advice) in [(0, "upgrade the agent"), (newest + 1, "upgrade the controllers before the agents")] {
-        let hello = wire::Hello { protocol, ..hello("vm1") };
+    for (hello, advice) in [
+        (wire::Hello { protocol: 1, ..hello("vm1") }, "run `rctl cluster upgrade`"),
+        (hello_of_release("vm1", "0.6.0"), "run `rctl cluster upgrade`"),
+        (wire::Hello { protocol: roster_proto::AGENT_PROTOCOL + 1, ..hello("vm1") }, "upgrade the controllers first"),
+    ] {
         let status = first_error(&controller, vec![Message::Hello(hello)]).await;
         assert_eq!(status.code(), Code::FailedPrecondition);
-        assert!(status.message().ends_with(advice), "{status}");
+        assert!(status.message().contains(advice), "{status}");
     }
+    controller.stop().await;
+}
+
+fn hello_of_release(node: &str, release: &str) -> wire::Hello {
+    let description = hello(node).description.expect("a description");
+    let description = wire::NodeDescription { agent_version: release.to_owned(), ..description };
+    wire::Hello { description: Some(description), ..hello(node) }
+}
+
+#[tokio::test]
+async fn a_node_with_a_refused_agent_is_under_maintenance() {
+    let controller = Controller::start().await;
+    drop(Agent::join(&controller, "vm1").await);
+    first_error(&controller, vec![Message::Hello(hello_of_release("vm1", "0.5.0"))]).await;
+    let listed = nodes(&controller.control()).await.expect("a list").nodes;
+    assert!(listed[0].maintenance.is_some(), "{listed:?}");
+    controller.stop().await;
+}
+
+#[tokio::test]
+async fn an_agent_of_the_previous_release_gets_a_session_but_no_new_spec() {
+    let controller = Controller::start().await;
+    let _old = Agent::join_with(controller.connect().await, hello_of_release("vm1", "0.7.0"), Images::None).await;
+    let mut current = Agent::join(&controller, "vm2").await;
+    controller.apply(stack("hello", &[("web", 2)])).await.expect("applied");
+    current.work_until(controller.watch("convergence", converged)).await;
+    assert_eq!(current.set.tasks.len(), 2);
     controller.stop().await;
 }
 

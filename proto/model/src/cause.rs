@@ -260,8 +260,9 @@ pub enum RejectReason {
     NoDevice {
         device: String,
     },
-    /// The node's agent is too old to support this feature.
+    /// The node's agent has an earlier release than the spec, and could ignore a part of it.
     OldAgent {
+        /// The release that it needs. Records from before 0.8.0 name a feature.
         lacks: String,
     },
     /// Other nodes have the data of its volume.
@@ -519,7 +520,7 @@ impl fmt::Display for RejectReason {
             }
             RejectReason::NoRuntime { runtime } => write!(f, "has no runtime {runtime}"),
             RejectReason::NoDevice { device } => write!(f, "has no {device}"),
-            RejectReason::OldAgent { lacks } => write!(f, "runs an agent that does not know {lacks} yet: upgrade it"),
+            RejectReason::OldAgent { lacks } => write!(f, "runs an agent without {lacks}: run `rctl cluster upgrade`"),
             RejectReason::VolumeElsewhere { volume, nodes } => {
                 write!(f, "lacks the volume {volume}, which is on {}", some_names(nodes))
             }

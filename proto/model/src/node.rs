@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     architecture::normalize,
     id::{NodeId, TaskId, Version},
+    release::Release,
     remote::TunnelKey,
     spec::{
         TaskSpec,
@@ -126,7 +127,7 @@ pub struct NodeDescription {
     /// Host problems that affect containers, each with its remedy.
     #[serde(default)]
     pub warnings: Vec<String>,
-    /// Names of the [`crate::feature::Feature`]s that the agent supports, possibly including newer ones.
+    /// The names of the host's [`crate::feature::Feature`]s, among others that only the previous release reads.
     #[serde(default)]
     pub features: Vec<String>,
     /// Addresses and routes that networks must not overlap, sorted. Default routes are excluded.
@@ -217,5 +218,11 @@ impl Constraint {
             _ => value.eq_ignore_ascii_case(&self.value),
         };
         is_same == self.equal
+    }
+}
+
+impl NodeDescription {
+    pub fn agent_release(&self) -> Release {
+        Release::of(&self.agent_version)
     }
 }

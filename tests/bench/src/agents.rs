@@ -21,7 +21,7 @@ use roster_model::{
     time::Timestamp,
 };
 use roster_proto::{
-    AGENT_PROTOCOLS,
+    AGENT_PROTOCOL,
     wire::{
         self, AgentMessage, agent_message::Message as Said, controller_message::Message as Told,
         dispatch_client::DispatchClient,
@@ -79,6 +79,7 @@ pub(super) struct Agent {
     mine: usize,
     running: Running,
     messages: mpsc::Sender<AgentMessage>,
+    dispatch: DispatchClient<Channel>,
 }
 
 impl Drop for Agent {
@@ -110,9 +111,10 @@ impl Agent {
             mine: 0,
             running,
             messages,
+            dispatch: DispatchClient::new(channel),
         };
         agent.say(Said::Hello(hello(&agent.node, description))).await?;
-        let opened = DispatchClient::new(channel).session(ReceiverStream::new(stream)).await;
+        let opened = agent.dispatch.session(ReceiverStream::new(stream)).await;
         let mut session = opened.map_err(|status| format!("{}: {status}", agent.node))?.into_inner();
         let mut beat = tokio::time::interval(Duration::from_secs(1));
         let mut number = 0;
@@ -146,6 +148,12 @@ impl Agent {
                 let added = self.pending.remove(&ack.number).unwrap_or_default();
                 self.mine += added;
                 self.running.fetch_add(added, Ordering::Relaxed);
+                Ok(())
+            }
+            Told::Request(request) => {
+                // The node has no images or volumes to report. The leader may no longer wait for that.
+                let empty = [wire::AnswerPart { part: Some(wire::answer_part::Part::RequestId(request.id)) }];
+                _ = self.dispatch.answer(tokio_stream::iter(empty)).await;
                 Ok(())
             }
             _ => Ok(()),
@@ -203,7 +211,7 @@ fn hello(node: &str, description: NodeDescription) -> wire::Hello {
     wire::Hello {
         node: node.to_owned(),
         description: Some(description.into()),
-        protocol: *AGENT_PROTOCOLS.end(),
+        protocol: AGENT_PROTOCOL,
         ..Default::default()
     }
 }
@@ -237,7 +245,7 @@ pub fn measure(cluster: &TestCluster) -> Result<Figures, String> {
             .await?;
 
         let began = Instant::now();
-        // On another thread, because rctl waits for the agents to describe the image, which they cannot.
+        // On another thread, because rctl waits for the agents to describe the image.
         agents.spawn(start_blocking(move || roster_tests::processes::run(&mut apply).map(drop)));
         until("all tasks to run", POLL_INTERVAL, &mut agents, || running.load(Ordering::Relaxed) == TASKS).await?;
         let placed = began.elapsed().as_secs_f64();

@@ -7,7 +7,6 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use roster_model::{
-    feature::Feature,
     id::{NodeId, Slot, TaskId, Version, VolumeName},
     spec::Mode,
     task::{DataLeftBehind, Task},
@@ -15,7 +14,7 @@ use roster_model::{
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, MissedSnapshots, Service};
-use crate::protocol::{ANONYMOUS_VOLUMES, WRITTEN_VOLUMES};
+use crate::protocol::ANONYMOUS_VOLUMES;
 
 /// What remains of a replica's last started task once that is removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -166,7 +165,7 @@ impl ClusterState {
         let Some(volume) = self.anonymous_volume(name) else { return false };
         let is_written = volume.record.nodes.get(node) == Some(&true);
         let has_current_data = volume.node == Some(node) && is_written && volume.has_data_on(node);
-        has_current_data && self.node_knows(node, Feature::Snapshots)
+        has_current_data && self.agent_supports(node, "snapshots")
     }
 
     /// Whether a write to this anonymous volume on the node is not recorded yet. False for any other name.
@@ -203,12 +202,6 @@ impl ClusterState {
             .filter(|other| other.id != task.id && other.status.started.is_some());
         let last = LastNode { node: task.node.clone()?, supersedes: earlier.map(|other| other.id.clone()).collect() };
         Some(Service { last_nodes: service.last_nodes.update(*number, last), ..Service::clone(service) })
-    }
-
-    /// Whether no daemon is too old for [`Service::anonymous_volumes`].
-    pub fn knows_written_volumes(&self) -> bool {
-        self.controllers_support(WRITTEN_VOLUMES)
-            && self.nodes.keys().all(|node| self.node_knows(node, Feature::WrittenVolumes))
     }
 
     /// Whether all controllers store [`Service::last_nodes`].

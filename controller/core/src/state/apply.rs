@@ -69,7 +69,7 @@ use super::{
     networks::endpoints,
     requests::RecordedRequest,
 };
-use crate::protocol::{EVENT_FIELDS, FALLBACK};
+use crate::protocol::{EVENT_FIELDS, FALLBACK, RELEASE_0_8};
 
 /// The result of applying a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,7 +101,8 @@ impl ClusterState {
     /// Applies an entry that is not a repeated request.
     fn apply_once(&mut self, version: Version, entry: &Entry) -> Applied {
         let mut next = self.clone();
-        let mut edit = Edit { user: entry.user.as_deref(), ..Edit::new(&mut next, version, entry.at) };
+        let mut edit =
+            Edit { user: entry.user.as_deref(), protocol: entry.protocol, ..Edit::new(&mut next, version, entry.at) };
         let result = self.refuse_during_restore(&entry.command).and_then(|()| edit.apply_command(&entry.command));
         if !self.tracks_data() && edit.state.tracks_data() {
             edit.begin_tracking_data();
@@ -245,6 +246,8 @@ struct Edit<'a> {
     version: Version,
     at: Timestamp,
     user: Option<&'a str>,
+    /// See [`Entry::protocol`].
+    protocol: u32,
     events: Vec<Event>,
     /// Whether the command has changed anything. If not, its outcome is `Unchanged` and the edited state is dropped.
     changed: bool,
@@ -261,6 +264,7 @@ impl<'a> Edit<'a> {
             version,
             at,
             user: None,
+            protocol: 0,
             events: Vec::new(),
             changed: false,
             silent: false,
@@ -444,8 +448,11 @@ impl<'a> Edit<'a> {
     }
 
     /// Stores the service, and marks the networks and nodes that must learn of the change.
-    fn put_service(&mut self, service: Service) {
+    fn put_service(&mut self, mut service: Service) {
         self.changed = true;
+        if self.protocol >= RELEASE_0_8 {
+            service.record_spec_protocol(self.state.services.get(&service.id).map(Arc::as_ref), self.protocol);
+        }
         let service = Arc::new(service);
         let before = self.state.services.insert(service.id.clone(), Arc::clone(&service));
         self.mark_changed_networks(before.as_deref(), &service);

@@ -47,12 +47,16 @@ pub struct Entry {
     /// Who requested it, as `ROLE/NAME`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
+    /// The protocol version that all controllers had when it was proposed; 0 in entries from before 0.8.0. New behaviour
+    /// of the state machine depends on it, so that every controller, and every later replay, computes the same state.
+    #[serde(default)]
+    pub protocol: u32,
     pub command: Command,
 }
 
 impl Entry {
     pub fn new(at: Timestamp, command: Command) -> Self {
-        Self { at, request: None, user: None, command }
+        Self { at, request: None, user: None, protocol: crate::protocol::PROTOCOL, command }
     }
 }
 
@@ -271,7 +275,7 @@ pub enum Command {
     BeginRevert {
         copies: BTreeSet<VolumeName>,
         options: MoveOptions,
-        /// The volumes' node afterwards. `None` beside older controllers: that of the copies, which must be another
+        /// The volumes' node afterwards. `None` in entries from before 0.5.0: that of the copies, which must be another
         /// one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         to: Option<NodeId>,

@@ -144,7 +144,7 @@ impl ClusterState {
     /// [`Self::local_data`] for messages that are not events, and so may change between releases.
     pub fn local_data_warnings(&self, service: &Service) -> Vec<String> {
         let (mut data, spec) = (self.local_data(service), service.task_spec());
-        if service.tracks_anonymous_volumes() && self.knows_written_volumes() {
+        if service.tracks_anonymous_volumes() {
             // Anonymous volumes with data move with their replicas, so the first entry does not apply.
             data.remove(0);
         } else if service.has_image_volumes && !spec.has_anonymous_volumes() && spec.volumes().next().is_some() {

@@ -5,13 +5,9 @@ use std::time::Duration;
 use roster_model::{id::Version, time::Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::ClusterState;
-use crate::protocol::LOST_CHANGES;
-
 const WARNING_PERIOD: Duration = Duration::from_secs(3600);
 
-/// What is known about changes that the state has lost. No command's outcome depends on this, so a controller of an
-/// earlier release may join and drop it.
+/// What is known about changes that the state has lost. No command's outcome depends on this.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostChanges {
     /// The versions before and after the last restore or recovery.
@@ -33,12 +29,5 @@ impl LostChanges {
              changes are lost. Volumes keep their data. Apply newer stacks again, and check `rctl user ls` and `rctl \
              volume ls`. This warning ends after an hour"
         })
-    }
-}
-
-impl ClusterState {
-    /// Whether all controllers support [`LOST_CHANGES`].
-    pub fn records_lost_changes(&self) -> bool {
-        self.controllers_support(LOST_CHANGES)
     }
 }

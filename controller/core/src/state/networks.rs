@@ -20,7 +20,7 @@ use roster_model::{
     network::{Endpoint, NetworkSettings, NetworkView},
     node::NodeState,
     report::NetworkInfo,
-    spec::{EndpointMode, Names, NetworkSpec, TaskSpec},
+    spec::{EndpointMode, NetworkSpec, TaskSpec},
     subnet::Subnet,
     task::Task,
     time::Timestamp,
@@ -309,15 +309,6 @@ impl ClusterState {
             None => "another service".to_owned(),
         };
         Cause::AddressTaken { network: network.name.clone(), address, holder }
-    }
-
-    /// Whether the spec uses only its stack's unmodified `default` network and sets no name options. An agent of an
-    /// earlier release may then run it: the container gets no name resolution, as users of that release expect.
-    pub fn is_on_default_alone(&self, service: &ServiceId, spec: &TaskSpec) -> bool {
-        let mut networks = spec.networks.iter().map(|connection| self.networks.get(&connection.network));
-        let is_unmodified =
-            networks.all(|network| network.is_some_and(|network| network.spec == NetworkSpec::default()));
-        spec.is_on_default_alone(&service.stack) && spec.names == Names::default() && is_unmodified
     }
 
     /// The networks that the node's tasks are attached to, or that its host-network tasks use for DNS.

@@ -79,11 +79,4 @@ impl ClusterState {
     pub fn tag_creator(&self, tag: &str, image: &str) -> Option<&str> {
         self.tags.get(tag).filter(|record| record.image == image).map(|record| record.creator.as_str())
     }
-
-    pub(super) fn has_creators(&self) -> bool {
-        !self.tags.is_empty()
-            || self.containers().any(|(_, container)| container.creator.is_some())
-            || self.volumes.values().any(|volume| volume.creator.is_some())
-            || self.volume_copies.values().any(|copy| copy.creator.is_some())
-    }
 }

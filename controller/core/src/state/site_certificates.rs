@@ -152,15 +152,7 @@ pub enum CertificateStep {
     EndPlainHttp,
 }
 
-impl SiteCertificates {
-    /// Whether the state uses fields that the protocol version `CERTIFICATE_CHANGES` added.
-    pub(super) fn needs_certificate_changes(&self) -> bool {
-        let mut failures = self.hosts.values().filter_map(|record| record.failure.as_ref());
-        // Every counted failure since that protocol version has a refill time.
-        let has_new_failure = failures.any(|failure| !failure.refill_time.is_zero() || failure.is_retry_requested);
-        has_new_failure || self.hosts.values().any(|record| record.previous.is_some() || record.plain_http.is_some())
-    }
-}
+impl SiteCertificates {}
 
 impl Validity {
     pub fn lifetime(&self) -> Duration {

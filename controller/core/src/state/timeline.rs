@@ -5,7 +5,7 @@ use std::{io, sync::Arc};
 
 use bytes::Bytes;
 use imbl::Vector;
-use roster_model::{cause::Cause, id::Version, report::Event, time::Timestamp};
+use roster_model::{id::Version, report::Event, time::Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, EVENT_PACKS_KEPT, EVENTS_KEPT};
@@ -98,11 +98,6 @@ impl ClusterState {
     pub fn events(&self) -> impl DoubleEndedIterator<Item = &Arc<Event>> + ExactSizeIterator {
         let recent = &self.timeline.recent;
         recent.iter().skip(recent.len().saturating_sub(EVENTS_KEPT))
-    }
-
-    /// Whether an event that is stored uncompressed has such a cause. A controller must know it to decode a snapshot.
-    pub(super) fn has_event_with_cause(&self, predicate: impl Fn(&Cause) -> bool) -> bool {
-        self.timeline.recent.iter().filter_map(|event| event.cause.as_ref()).any(predicate)
     }
 
     /// All uncompressed events, starting with the first event of a version.

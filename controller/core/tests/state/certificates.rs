@@ -1,11 +1,8 @@
 //! Revocations and the records of certificates, when the clock jumps.
 
-use roster_controller_core::{
-    protocol::{PROTOCOLS, REPLACED_CERTIFICATES},
-    state::{
-        AuthorityRecord, CertificateHolder, ClusterState, Grant, Secret, UserRole,
-        command::{Command, Entry, Outcome},
-    },
+use roster_controller_core::state::{
+    AuthorityRecord, CertificateHolder, ClusterState, Grant, Secret, UserRole,
+    command::{Command, Entry, Outcome},
 };
 use roster_model::{id::Version, time::Timestamp};
 use serde::Serialize;
@@ -129,7 +126,6 @@ fn a_replacement_also_revokes_a_certificate_that_was_renewed_meanwhile() {
     );
     assert!(state.security.refuses(&ann(), first, "1") && state.security.refuses(&ann(), day(3), "renewed"));
     assert!(!state.security.refuses(&ann(), day(2), "new"));
-    assert_eq!(*state.joinable_protocols(&PROTOCOLS).start(), REPLACED_CERTIFICATES);
 }
 
 #[test]

@@ -131,7 +131,7 @@ fn a_snapshot_without_controllers_or_settings_is_decoded() {
 }
 
 #[test]
-fn a_log_entry_without_a_request_id_or_a_user_is_decoded() {
+fn a_log_entry_with_only_a_time_and_a_command_is_decoded() {
     #[derive(serde::Serialize)]
     struct OldEntry {
         at: Timestamp,
@@ -141,7 +141,10 @@ fn a_log_entry_without_a_request_id_or_a_user_is_decoded() {
     let command = put(&[("web", web(1))]);
     rmp_serde::encode::write_named(&mut bytes, &OldEntry { at: Timestamp(1), command: command.clone() })
         .expect("memory");
-    assert_eq!(Entry::decode(&bytes).expect("a good entry"), Entry::new(Timestamp(1), command));
+    assert_eq!(
+        Entry::decode(&bytes).expect("a good entry"),
+        Entry { protocol: 0, ..Entry::new(Timestamp(1), command) }
+    );
 }
 
 #[test]
@@ -360,7 +363,7 @@ fn a_repeated_request_id_gets_the_original_outcome_and_has_no_effect() {
     let mut submit = |request: &str, replicas: u32| {
         let version = Version(state.version.0 + 1);
         let request = Some(request.to_owned());
-        let entry = Entry { at: Timestamp(version.0), request, user: None, command: put(&[("web", web(replicas))]) };
+        let entry = Entry { request, ..Entry::new(Timestamp(version.0), put(&[("web", web(replicas))])) };
         let applied = state.apply(version, &entry);
         assert_eq!(state.version, version);
         (applied.version, applied.outcome, state.services.get(&id("web")).map(|s| s.version))

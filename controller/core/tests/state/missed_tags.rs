@@ -1,11 +1,8 @@
 //! The records of image tags that moved while a node was away.
 
-use roster_controller_core::{
-    protocol::{MISSED_TAGS, PROTOCOLS},
-    state::{
-        ClusterState, MAX_TAGS_PER_NODE, MissedTagsChange,
-        command::{Command, DataInventory},
-    },
+use roster_controller_core::state::{
+    ClusterState, MAX_TAGS_PER_NODE, MissedTagsChange,
+    command::{Command, DataInventory},
 };
 use roster_controller_planner::world::{World, node_id};
 
@@ -29,7 +26,6 @@ fn a_missed_tag_is_stored_until_the_node_applies_its_latest_image() {
     let world = world_after(vec![missed("shop:1", "old"), missed("shop:1", "new"), applied("old")]);
     assert_eq!(world.state.missed_tag(&node_id("a"), "shop:1"), Some("new"));
     assert_eq!(ClusterState::decode(&world.state.encode()).unwrap(), world.state);
-    assert_eq!(*world.state.joinable_protocols(&PROTOCOLS).start(), MISSED_TAGS);
     assert!(world_after(vec![missed("shop:1", "new"), applied("new")]).state.missed_tags.is_empty());
 }
 

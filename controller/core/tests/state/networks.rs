@@ -4,7 +4,6 @@ use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use roster_model::{
     cause::Cause,
-    feature::Feature,
     id::{NetworkName, StackName},
     spec::{Connection, DEFAULT_NETWORK, NetworkSpec},
     subnet::{Claim, ClaimKind},
@@ -38,7 +37,7 @@ fn put_on(spec: &NetworkSpec, services: &[(&str, ServiceSpec)]) -> Command {
 fn ready(claims: Vec<Claim>) -> ClusterState {
     let mut state = ClusterState::default();
     let Command::RegisterNode { node, mut description } = register() else { panic!("it registers a node") };
-    description.features = Feature::ALL.map(|feature| feature.name().to_owned()).into();
+    description.agent_version = env!("CARGO_PKG_VERSION").to_owned();
     description.claims = claims;
     apply(&mut state, Command::RegisterNode { node, description });
     let settled = settle(&state);
@@ -169,8 +168,8 @@ fn a_static_address_follows_its_replica_to_another_node() {
     let mut state = ready(vec![]);
     let other = NodeId::new("b").expect("a name");
     let Command::RegisterNode { description, .. } = register() else { panic!("it registers a node") };
-    let features = Feature::ALL.map(|feature| feature.name().to_owned()).into();
-    let description = NodeDescription { features, ..*description }.into();
+    let agent_version = env!("CARGO_PKG_VERSION").to_owned();
+    let description = NodeDescription { agent_version, ..*description }.into();
     apply(&mut state, put_on(&subnet("10.1.0.0/24"), &[("db", connected(web(1), Some("10.1.0.3")))]));
     plan_now(&mut state);
     report_all(&mut state, TaskState::Running);

@@ -1,7 +1,7 @@
 //! The creators of volumes, their copies and image tags.
 
 use roster_controller_core::{
-    protocol::{CREATORS, PROTOCOLS},
+    protocol::CREATORS,
     state::{
         ClusterState, MAX_TAGS, Record, VolumeCopy,
         command::{Command, Entry, Outcome},
@@ -93,7 +93,6 @@ fn no_creator_is_stored_for_a_container_or_beside_an_older_controller() {
     // Creating it again does not make it the caller's.
     apply_as(&mut world, BEN, create("data"));
     assert_eq!(other_user(&world, "data", ANN), None);
-    assert!(*world.state.joinable_protocols(&PROTOCOLS).start() < CREATORS);
 }
 
 #[test]
@@ -108,5 +107,4 @@ fn the_oldest_tag_record_is_dropped_at_the_limit() {
     let creators = ["app:0", "app:1", "app:2", "app:new"].map(|tag| state.tag_creator(tag, "sha256:1"));
     assert_eq!(creators, [Some("ben"), None, Some("ann"), Some("ben")]);
     assert_eq!(state.tag_creator("app:new", "sha256:2"), None);
-    assert_eq!(*state.joinable_protocols(&PROTOCOLS).start(), CREATORS);
 }

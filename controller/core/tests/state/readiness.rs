@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use roster_controller_core::protocol::{PROBES, PROTOCOLS};
 use roster_controller_planner::world::{World, service_id};
 use roster_model::{
     node::{Availability, Capacity},
@@ -82,11 +81,6 @@ fn flapping_readiness_has_one_event_when_it_begins_and_one_when_it_ends() {
     let events = world.state.events().map(|event| event.message.as_str()).filter(|message| message.contains("ready"));
     let expected = ["is ready", "is not ready", "keeps changing between ready and not ready", "is ready"];
     assert_eq!(events.collect::<Vec<_>>(), expected.map(|change| format!("web.1 {change} on a")));
-}
-
-#[test]
-fn no_controller_that_lacks_probes_can_join() {
-    assert_eq!(*world(&[("web", probed("web", 1))]).state.joinable_protocols(&PROTOCOLS).start(), PROBES);
 }
 
 #[test]

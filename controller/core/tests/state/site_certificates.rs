@@ -1,7 +1,7 @@
 //! The certificates of routes: the schedule of orders, and the secrets that supply certificates.
 
 use roster_controller_core::{
-    protocol::{CERTIFICATE_CHANGES, PROXY},
+    protocol::CERTIFICATE_CHANGES,
     state::{CertificateStep, FailureKind, Record, SiteCertificate, SuppliedCertificate, Validity, acme_file},
 };
 use roster_model::{
@@ -71,7 +71,6 @@ fn an_apply_retries_a_failed_order_within_the_cas_rate_limit() {
     }
     assert_eq!(delays, [0, 0, 0, 0, 12, 12, 12]);
     assert_eq!(state.services, services);
-    assert_eq!(*state.joinable_protocols(&(1..=CERTIFICATE_CHANGES)).start(), CERTIFICATE_CHANGES);
     assert_eq!(apply_at(&mut state, now, fail(FailureKind::Validation)).order_time(CA), now.plus(640 * MINUTE));
 }
 
@@ -96,7 +95,6 @@ fn renewal_is_due_after_two_thirds_and_at_once_with_another_ca() {
     apply_at(&mut state, day(9), fail(FailureKind::Validation));
     let record = apply_at(&mut state, day(10), issue());
     assert_eq!((record.order_time(CA), record.kept_until(), record.failure), (day(70), day(100), None));
-    assert_eq!(*state.joinable_protocols(&(1..=PROXY)).start(), PROXY);
 
     let record = apply_at(&mut state, day(70), fail(FailureKind::Validation));
     assert_eq!(record.order_time(CA), day(70).plus(MINUTE));
@@ -219,11 +217,27 @@ fn only_a_url_that_was_served_over_http_keeps_http_until_its_certificate_arrives
 fn no_new_certificate_field_is_stored_beside_an_older_controller() {
     let mut state = ClusterState::default();
     let (name, address, release) = ("c1".parse().expect("a name"), "10.0.0.1:7640".to_owned(), "0.6.0".to_owned());
-    let older = Command::PutController { id: PeerId(1), name, address, release, protocol: PROXY, spare: false };
+    let older = Command::PutController {
+        id: PeerId(1),
+        name,
+        address,
+        release,
+        protocol: CERTIFICATE_CHANGES - 1,
+        spare: false,
+    };
     assert_eq!(apply(&mut state, older), Outcome::Applied);
     apply(&mut state, put_urls(&["http://shop.example"]));
     supply(&mut state);
     apply_at(&mut state, day(1), fail(FailureKind::Validation));
     apply_at(&mut state, day(1), put_site(None));
-    assert_eq!(*state.joinable_protocols(&(1..=CERTIFICATE_CHANGES)).start(), PROXY);
+    let certificates = &state.site_certificates;
+    let has_new_field = |record: &SiteCertificate| {
+        record.plain_http.is_some()
+            || record.previous.is_some()
+            || record
+                .failure
+                .as_ref()
+                .is_some_and(|failure| !failure.refill_time.is_zero() || failure.is_retry_requested)
+    };
+    assert!(!certificates.hosts.values().any(|record| has_new_field(record)), "{certificates:?}");
 }

@@ -2,12 +2,9 @@
 
 use std::net::Ipv4Addr;
 
-use roster_controller_core::{
-    protocol::{PROTOCOLS, STABLE_ADDRESSES},
-    state::{
-        ClusterState,
-        command::{Change, Command, Outcome},
-    },
+use roster_controller_core::state::{
+    ClusterState,
+    command::{Change, Command, Outcome},
 };
 use roster_controller_planner::world::{World, connection, service_id, stack_of};
 use roster_model::{
@@ -50,7 +47,6 @@ fn stopped_db() -> (World, Ipv4Addr) {
 fn reservations_are_stored_until_the_service_is_removed() {
     let (mut world, _) = stopped_db();
     assert_eq!(ClusterState::decode(&world.state.encode()).unwrap(), world.state);
-    assert_eq!(*world.state.joinable_protocols(&PROTOCOLS).start(), STABLE_ADDRESSES);
     world.apply(Command::RemoveService { service: service_id("db") });
     world.advance(std::time::Duration::from_secs(600));
     converge(&mut world);

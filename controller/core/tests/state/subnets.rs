@@ -127,10 +127,6 @@ fn a_changed_subnet_pool_applies_only_to_new_networks() {
     let mut settings = state.settings.clone();
     settings.subnet_pool = "172.20.0.0/19".parse().expect("a subnet");
     assert_eq!(apply(&mut state, Command::Configure { settings }), Outcome::Applied);
-    assert_eq!(
-        *state.joinable_protocols(&roster_controller_core::protocol::PROTOCOLS).start(),
-        roster_controller_core::protocol::SUBNET_POOL
-    );
 
     assert_eq!(apply(&mut state, put_on("web", networks(vec![None; 3]))), Outcome::Applied);
     let chosen: Vec<String> = subnets(&state).into_values().map(String::from).collect();

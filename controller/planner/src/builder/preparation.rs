@@ -13,15 +13,11 @@ use std::{
     sync::Arc,
 };
 
-use roster_controller_core::{
-    protocol::SAFE_UPDATES,
-    state::{ClusterState, Service, preparation::Preparation},
-};
+use roster_controller_core::state::{ClusterState, Service, preparation::Preparation};
 use roster_model::{
     assignment::PublishedPort,
     cause::{Cause, StopReason},
     collect::CollectBTree,
-    feature::Feature,
     id::{NodeId, ServiceId, Slot, TaskId, Version},
     spec::Reservations,
     task::{Desired, Task, TaskState},
@@ -175,21 +171,22 @@ impl PlanBuilder {
     }
 
     fn unprepared_nodes(&mut self, service: &Service, version: Version) -> Arc<BTreeSet<NodeId>> {
+        if self.cache.skips_preparation {
+            return Arc::default();
+        }
         let cached = self.preparations.unprepared_nodes.entry((service.id.clone(), version));
         Arc::clone(cached.or_insert_with(|| Arc::new(find_unprepared_nodes(&self.state, service, version))))
     }
 }
 
-/// The nodes that have neither checked nor run the version. A node counts as prepared if it cannot check, because a
-/// daemon has an earlier release.
+/// The nodes that have neither checked nor run the version.
 fn find_unprepared_nodes(state: &ClusterState, service: &Service, version: Version) -> BTreeSet<NodeId> {
     let tasks = state.tasks_of(&service.id).filter(|task| task.spec_version == version);
     let running = tasks.filter(|task| task.status.state == TaskState::Running).filter_map(|task| task.node.as_ref());
     let results = service.preparations.get(&version).into_iter().flatten();
     let checked = results.filter(|(_, failure)| failure.is_none()).map(|(node, _)| node);
     let prepared: BTreeSet<&NodeId> = running.chain(checked).collect();
-    let can_check = |node| state.controllers_support(SAFE_UPDATES) && state.node_knows(node, Feature::Preparation);
-    state.nodes.keys().filter(|node| !prepared.contains(node) && can_check(node)).cloned().collect()
+    state.nodes.keys().filter(|node| !prepared.contains(node)).cloned().collect()
 }
 
 /// The nodes to avoid because their preparation has failed. A failure does not drive a replica from its own node.

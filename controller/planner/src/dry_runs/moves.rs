@@ -99,7 +99,7 @@ fn simulate_rebalancing(state: &mut ClusterState, services: &BTreeSet<ServiceId>
     let policies = services.iter().filter_map(|id| state.services.get(id)).map(|service| service.update_policy());
     let longest_wait = policies.map(|policy| policy.monitor.max(policy.delay)).max().unwrap_or_default();
     let round_time = longest_wait + Duration::from_secs(1);
-    let mut cache = PlanCache::default();
+    let mut cache = PlanCache::for_dry_run();
     for round in 0..MAX_ROUNDS {
         now = now.plus(round_time);
         let plan = cache.plan(state, &now.into(), round as u64);

@@ -19,7 +19,6 @@ use roster_controller_core::state::{
 use roster_model::{
     cause::Cause,
     collect::CollectBTree,
-    feature::Feature,
     id::{ServiceId, Slot, StackName, Version},
     report::{FieldChange, ServiceAction, ServicePlan, SlotAction, SlotPlan, StackPlan},
     spec::{Mode, ServiceSpec, StackSpec},
@@ -244,11 +243,6 @@ impl Comparison<'_> {
                 warnings.push(format!("running replicas keep their process limit until `rctl restart {id}`"));
             }
         }
-        if new.is_some_and(|new| new.spec.log_limits.journald)
-            && let Some(node) = self.before.nodes.keys().find(|node| !self.before.node_knows(node, Feature::History))
-        {
-            warnings.push(format!("node {node} runs an earlier release, which ignores `journald`"));
-        }
         warnings
     }
 
@@ -297,7 +291,7 @@ impl Comparison<'_> {
         let (service, clock) = (self.after.services.get(id)?, self.now.into());
         let desired = DesiredSlots::new(self.after, service, &clock);
         let (mut builder, update) = (
-            PlanBuilder::new(self.after, &clock, 0, PlanCache::default()),
+            PlanBuilder::new(self.after, &clock, 0, PlanCache::for_dry_run()),
             judge(self.after, service, &desired, &clock),
         );
         match rollout::decide(&mut builder, service, &desired, &update).wait? {
@@ -418,7 +412,7 @@ pub(crate) fn settle(state: &mut ClusterState, stack: Option<&StackName>, now: T
     all_at_once(state, stack);
     // Rebalancing would happen without this apply too, so leave it out.
     state.settings.rebalance = false;
-    let mut cache = PlanCache::default();
+    let mut cache = PlanCache::for_dry_run();
     for round in 0..MAX_ROUNDS {
         let plan = cache.plan(state, &now.into(), round as u64);
         let is_idle = plan.changes.is_empty();
@@ -430,16 +424,9 @@ pub(crate) fn settle(state: &mut ClusterState, stack: Option<&StackName>, now: T
     }
 }
 
-/// Makes rollouts run in one batch, because their result does not depend on batch size, downloads, waits or holds.
+/// Makes rollouts run in one batch, because their result does not depend on batch size, waits or holds.
 /// Paused and canary rollouts of other stacks keep waiting.
 pub(crate) fn all_at_once(state: &mut ClusterState, stack: Option<&StackName>) {
-    // A node without this feature counts as prepared.
-    for id in state.nodes.keys().cloned().collect::<Vec<_>>() {
-        Arc::make_mut(&mut state.nodes[&id])
-            .description
-            .features
-            .retain(|feature| feature != Feature::Preparation.name());
-    }
     let gradual = state.services.values().filter(|service| updates_gradually(service));
     let ids: Vec<ServiceId> = gradual.map(|service| service.id.clone()).collect();
     for id in ids {

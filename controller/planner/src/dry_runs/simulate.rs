@@ -13,7 +13,6 @@ use roster_controller_core::state::{
 use roster_model::{
     cause::Cause,
     collect::CollectBTree,
-    feature::Feature,
     id::{ControllerName, NodeId, PeerId, Slot, Version},
     node::{Capacity, NodeDescription},
     spec::{StackSpec, TaskSpec, VolumeSpec},
@@ -69,7 +68,7 @@ pub fn simulate(nodes: Vec<SimulatedNode>, stack: StackSpec) -> Result<ClusterSt
             capacity: node.capacity,
             labels: node.labels,
             architecture: node.architecture,
-            features: Feature::ALL.map(|feature| feature.name().to_owned()).to_vec(),
+            agent_version: env!("CARGO_PKG_VERSION").to_owned(),
             runtimes: runtimes.iter().cloned().collect(),
             devices: devices.iter().cloned().collect(),
             ..NodeDescription::default()
@@ -152,7 +151,7 @@ fn controller(id: PeerId, host: &NodeId) -> ControllerInfo {
         name: ControllerName::new("pretended").expect("letters are a name"),
         address: format!("{host}:0"),
         release: String::new(),
-        protocol: roster_controller_core::protocol::DATA,
+        protocol: roster_controller_core::protocol::PROTOCOL,
         spare: false,
         leaving: false,
         silent_since: None,

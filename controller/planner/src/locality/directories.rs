@@ -92,9 +92,9 @@ fn owners<'a>(
 /// The directories of the service's stack whose users must be on one node.
 pub(crate) fn roots<'a>(state: &'a ClusterState, service: &'a Service) -> BTreeSet<&'a Path> {
     let is_local = |owner: &Service, root: &Path| !owner.directories.get(root).is_some_and(Directory::is_shared);
-    let roots = replicated_services_of_stack(state, service)
-        .flat_map(|owner| owner.spec.owned_sources().filter(move |root| is_local(owner, root)));
-    if state.tracks_data() { roots.collect() } else { BTreeSet::new() }
+    replicated_services_of_stack(state, service)
+        .flat_map(|owner| owner.spec.owned_sources().filter(move |root| is_local(owner, root)))
+        .collect()
 }
 
 /// The sources of the service's bind mounts, except those that `x-pin: false` declares to be no data.

@@ -54,9 +54,7 @@ pub(crate) fn pins<'a>(state: &'a ClusterState, service: &'a Service, spec: &'a 
     }
     let mut pins: Vec<Pin<'a>> =
         state.volumes_of(spec, slot).map(|volume| volume_pin(state, service, volume)).collect();
-    if state.tracks_data() {
-        pins.extend(spec.sources().map(|source| bind_mount_pin(state, service, slot, source)));
-    }
+    pins.extend(spec.sources().map(|source| bind_mount_pin(state, service, slot, source)));
     pins.retain(|pin| !pin.nodes.is_empty());
     // A replica that shares namespaces follows its partner, and not its own anonymous volumes.
     if spec.shares_with().is_none() {

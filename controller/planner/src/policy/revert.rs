@@ -6,16 +6,12 @@ use std::{
     sync::Arc,
 };
 
-use roster_controller_core::{
-    protocol::{RECOVERY, SNAPSHOTS},
-    state::{
-        ClusterState, CopyReason, LostData, MoveOptions, VolumeCopy, VolumeMove,
-        command::{Command, CommandError},
-    },
+use roster_controller_core::state::{
+    ClusterState, CopyReason, LostData, MoveOptions, VolumeCopy, VolumeMove,
+    command::{Command, CommandError},
 };
 use roster_model::{
     collect::CollectBTree,
-    feature::Feature,
     id::{NodeId, Version, VolumeName},
 };
 
@@ -49,12 +45,11 @@ impl<'a> Revert<'a> {
 
     pub fn new(state: &'a ClusterState, copy: &'a VolumeCopy) -> Result<Self, CommandError> {
         let refusal = |reason: String| CommandError::CannotMove { volume: copy.of.clone(), why: reason };
-        let can_recover = state.controllers_support(RECOVERY);
-        let mut revert = match can_recover && state.is_unplaced(&copy.of) {
+        let mut revert = match state.is_unplaced(&copy.of) {
             true => Self::for_new_volumes(state, copy),
             false => Self::for_existing_volumes(state, copy)?,
         };
-        let is_node_lost = can_recover && !state.node_is_ready(revert.group.node);
+        let is_node_lost = !state.node_is_ready(revert.group.node);
         let is_needed = |name: &&VolumeName| copy.reason == CopyReason::Move || copy.group.contains(*name);
         let allows_missing_copies = is_node_lost || revert.creates_volumes;
         if !allows_missing_copies && let Some(name) = revert.other_volumes().find(is_needed) {
@@ -72,14 +67,6 @@ impl<'a> Revert<'a> {
             revert.leave_lost_node(copy)?;
         } else {
             revert.to = revert.target(copy)?;
-        }
-        let can_revert_in_place =
-            state.controllers_support(SNAPSHOTS) && state.node_knows(&revert.to, Feature::Snapshots);
-        if revert.to == *revert.group.node && !can_revert_in_place {
-            return Err(refusal(format!(
-                "a revert on its own node {} needs release 0.5.0; upgrade the cluster",
-                revert.to
-            )));
         }
         Ok(revert)
     }
@@ -130,7 +117,6 @@ impl<'a> Revert<'a> {
         let volumes = self.copies.keys().copied().cloned().collect_set();
         let check = |node| check_target(&VolumeGroup::containing(state, &copy.of)?, state, &volumes, node);
         match check(Some(&copy.node)) {
-            Err(refusal) if !state.controllers_support(SNAPSHOTS) => Err(refusal),
             Err(_) if can_stay => Ok(owner.clone()),
             Err(_) => check(None),
             Ok(node) => Ok(node),
@@ -167,11 +153,10 @@ impl<'a> Revert<'a> {
     }
 
     pub fn command(&self, options: MoveOptions, restore: Option<Version>) -> Command {
-        let to = self.state.controllers_support(SNAPSHOTS).then(|| self.to.clone());
         Command::BeginRevert {
             copies: self.copies.values().copied().cloned().collect_set(),
             options,
-            to,
+            to: Some(self.to.clone()),
             lost: self.lost.clone(),
             creates_volumes: self.creates_volumes,
             restore,

@@ -9,9 +9,7 @@ use std::{
 
 use roster_controller_core::state::{ClusterState, Service, command::CommandError};
 use roster_model::{
-    cause::RejectReason,
     collect::CollectBTree,
-    feature::Feature,
     id::{NodeId, ServiceId, Slot, Version, VolumeName},
     spec::{Mode, TaskSpec},
     task::{Task, TaskState},
@@ -193,10 +191,8 @@ impl<'a> VolumeGroup<'a> {
                 ));
                 continue;
             }
-            let too_old = RejectReason::OldAgent { lacks: Feature::VolumeMoves.name().to_owned() };
             match rank {
-                Ok(rank) if state.node_knows(node, Feature::VolumeMoves) => _ = eligible.insert((rank, node)),
-                Ok(_) => rejections.push(format!("{node} {too_old}")),
+                Ok(rank) => _ = eligible.insert((rank, node)),
                 Err(reason) => rejections.push(format!("{node} {reason}")),
             }
         }

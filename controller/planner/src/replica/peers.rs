@@ -5,10 +5,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::Duration};
 
-use roster_controller_core::{
-    protocol::CONVERGENCE,
-    state::{ClusterState, Service},
-};
+use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
     cause::Cause,
     id::{ServiceId, ServiceName},
@@ -59,10 +56,7 @@ fn possible_causes<'a>(
     clock: &Clock,
 ) -> Vec<(&'a ServiceName, PeerProgress)> {
     let status = &failed.task.status;
-    let started = match status.started {
-        Some(started) if state.controllers_support(CONVERGENCE) => started,
-        _ => return Vec::new(),
-    };
+    let Some(started) = status.started else { return Vec::new() };
     let since_start = failed.age + status.finished.unwrap_or(started).since(started);
     let mut causes = Vec::new();
     for peer in peers_of(state, service) {

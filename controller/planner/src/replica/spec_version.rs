@@ -6,10 +6,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use roster_controller_core::{
-    protocol::{FALLBACK, HEALTH_REPAIRS, PAST_RUNS},
-    state::{ClusterState, Service},
-};
+use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
     cause::StopReason,
     id::{Slot, Version, VolumeName},
@@ -169,12 +166,11 @@ pub(crate) fn past_runs(
     version: Version,
     clock: &Clock,
 ) -> PastRuns {
-    let keeps_history = last.spec_version == version && state.controllers_support(PAST_RUNS);
+    let keeps_history = last.spec_version == version;
     let last = TaskRecord::new(state, service, last, clock);
-    let can_fall_back = state.controllers_support(FALLBACK) && fallback::is_safe_after(state, service, &last);
+    let can_fall_back = fallback::is_safe_after(state, service, &last);
     let past = if keeps_history { last.past_runs(clock) } else { PastRuns::default() };
-    let interrupted_starts = if state.controllers_support(HEALTH_REPAIRS) { past.interrupted_starts } else { 0 };
-    PastRuns { can_fall_back, interrupted_starts, ..past }
+    PastRuns { can_fall_back, ..past }
 }
 
 /// Whether the version's secrets, configs, networks and volumes still exist. What only an earlier spec uses can be

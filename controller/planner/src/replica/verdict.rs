@@ -18,10 +18,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use roster_controller_core::{
-    protocol::{FALLBACK, HELD_FAILURES, SAFE_UPDATES},
-    state::{ClusterState, Service},
-};
+use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
     cause::{Cause, StopReason},
     node::{Availability, NodeState},
@@ -194,8 +191,7 @@ impl<'a> Evidence<'a> {
         if service.is_held_as_failed() {
             return peers::verdict_on_held_update(state, service, update, clock);
         }
-        let can_hold = state.controllers_support(if service.spec.canary == 0 { HELD_FAILURES } else { SAFE_UPDATES });
-        if can_hold && let Some(hold) = self.hold() {
+        if let Some(hold) = self.hold() {
             return hold;
         }
         if update.phase != UpdatePhase::Failed {
@@ -231,7 +227,7 @@ impl<'a> Evidence<'a> {
     /// other services have been updated.
     fn hold_for_fallback(self) -> Option<Verdict> {
         let Self { state, service, update, clock, .. } = self;
-        if update.phase != UpdatePhase::Failed || update.has_lasted || !state.controllers_support(FALLBACK) {
+        if update.phase != UpdatePhase::Failed || update.has_lasted {
             return None;
         }
         let failing = update.replicas.iter().filter(|replica| replica.failure.is_some());
@@ -299,8 +295,7 @@ impl<'a> Evidence<'a> {
         if update.phase == UpdatePhase::Failed || update.replicas.iter().all(is_reached) {
             return None;
         }
-        // An older controller would not store the cause, and its state would diverge.
-        let failure = failing.failure.as_deref().filter(|_| state.controllers_support(FALLBACK));
+        let failure = failing.failure.as_deref();
         Some(Verdict::Hold { failure: failure.map(restart::failure_cause), awaited_peers: BTreeSet::new() })
     }
 

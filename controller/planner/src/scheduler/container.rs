@@ -19,6 +19,7 @@ pub fn node_for(
     architectures: Option<Architectures>,
 ) -> Result<NodeId, Cause> {
     let mut service = Service::new(id.clone(), spec.clone(), state.version, Default::default());
+    service.spec_protocols.insert(state.version, roster_controller_core::protocol::PROTOCOL);
     service.image_architectures.extend(architectures.map(|architectures| (spec.task.image.clone(), architectures)));
     let (slot, mut hosts) = (Slot::Replica(1), Hosts::from_state(state));
     let Some(requirements) = Requirements::new(state, &service, &slot, state.version) else {

@@ -6,6 +6,7 @@ use roster_model::{
     architecture::runs_any,
     cause::RejectReason,
     node::{Availability, NodeState},
+    release::Release,
 };
 
 use super::{Host, Requirements};
@@ -82,9 +83,8 @@ pub(super) fn availability_rejection(host: &Host) -> Option<RejectReason> {
 }
 
 fn agent(host: &Host, requirements: &Requirements<'_>) -> Option<RejectReason> {
-    let is_supported = |name: &str| host.node.description.features.iter().any(|supported| supported == name);
-    let missing = requirements.features.iter().find(|feature| !is_supported(feature.name()))?;
-    Some(RejectReason::OldAgent { lacks: missing.name().to_owned() })
+    let is_too_old = requirements.needs_current_agent && host.node.description.agent_release() < Release::current();
+    is_too_old.then(|| RejectReason::OldAgent { lacks: format!("release {}", env!("CARGO_PKG_VERSION")) })
 }
 
 fn runtime(host: &Host, requirements: &Requirements<'_>) -> Option<RejectReason> {

@@ -23,7 +23,7 @@ pub(super) fn closed_ports(state: &ClusterState, service: &Service) -> Option<St
     let ports = client_ports(spec);
     let mut has_replica = false;
     for task in state.tasks_of(&service.id).filter(|task| state.is_up(task)) {
-        // An agent of an earlier release reports no listeners.
+        // A task that an agent before 0.5.0 has reported has no listeners.
         let listeners = task.status.listeners.as_deref()?;
         if task.spec_version != service.spec_version || accepts_clients(service, &ports, listeners) {
             return None;

@@ -3,10 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use roster_controller_core::{
-    protocol::EXPIRING_ONE_OFFS,
-    state::{ClusterState, Service, command::Change},
-};
+use roster_controller_core::state::{ClusterState, Service, command::Change};
 use roster_model::{
     id::{Slot, TaskId},
     task::{Desired, Task},
@@ -120,7 +117,7 @@ fn retire_one_offs(builder: &mut PlanBuilder) {
             list.push((builder.clock.since_transition(last), service.id.clone()));
         }
     }
-    if kept.len() > ONE_OFFS_KEPT && builder.state.controllers_support(EXPIRING_ONE_OFFS) {
+    if kept.len() > ONE_OFFS_KEPT {
         kept.sort_unstable();
         due.extend(kept.drain(ONE_OFFS_KEPT..));
     }

@@ -2,10 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use roster_controller_core::{
-    protocol::{HEALTH_REPAIRS, SAFE_UPDATES},
-    state::{ClusterState, Service, command::Change},
-};
+use roster_controller_core::state::{ClusterState, Service, command::Change};
 use roster_model::{
     cause::Cause,
     spec::{FileKind, UpdateOrder},
@@ -143,7 +140,7 @@ fn is_hold_due(state: &ClusterState, service: &Service, clock: &Clock) -> bool {
 fn record_scale_to_zero(builder: &mut PlanBuilder, service: &Service, desired: &DesiredSlots) {
     let is_recorded = service.rollout.has_worked || service.rollout.is_held();
     let needs_record = service.replicas() == Some(0) && !is_recorded;
-    if !needs_record || !builder.state.controllers_support(HEALTH_REPAIRS) || builder.is_full() {
+    if !needs_record || builder.is_full() {
         return;
     }
     if judge(&builder.state, service, desired, &builder.clock).has_lasted {
@@ -180,5 +177,4 @@ fn would_lose_resources(state: &ClusterState, service: &Service) -> bool {
     (loses_secret || loses_network)
         && !service.spec.is_job()
         && state.task_snapshot(&service.id).any_runs(earlier.version)
-        && state.controllers_support(SAFE_UPDATES)
 }

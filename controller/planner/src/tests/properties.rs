@@ -10,6 +10,7 @@ mod restores;
 mod rollouts;
 mod rules;
 mod spreading;
+mod upgrade;
 mod volume_moves;
 
 use std::time::Duration;

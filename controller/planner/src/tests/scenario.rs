@@ -2,7 +2,7 @@
 //! with its result.
 //!
 //! ```text
-//! node NAME [cpus=N] [memory=SIZE] [labels=KEY:VALUE,...] [arch=NAME]      an agent registers
+//! node NAME [cpus=N] [memory=SIZE] [labels=KEY:VALUE,...] [arch=NAME] [agent=VERSION]     an agent registers
 //! node-down NAME | node-up NAME         its heartbeats stop, or come again
 //! pause NAME | drain NAME | activate NAME | fence NAME | rm NAME [force] | release-brake
 //! cold-start NAME... | rebooted SLOT    these nodes are not back; the replica's host is back without its container

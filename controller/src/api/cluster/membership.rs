@@ -7,14 +7,11 @@ use std::{
 };
 
 use ipnet::IpNet;
-use roster_controller_core::{
-    protocol::{LATE_RENEWAL, PROXY, SUBNET_POOL},
-    state::{
-        ClusterState,
-        command::Command,
-        controllers::ControllerInfo,
-        settings::{SUBNET_PREFIX, Settings},
-    },
+use roster_controller_core::state::{
+    ClusterState,
+    command::Command,
+    controllers::ControllerInfo,
+    settings::{SUBNET_PREFIX, Settings},
 };
 use roster_controller_raft::RaftStatus;
 use roster_model::{collect::CollectBTree, id::PeerId, subnet::Subnet};
@@ -23,10 +20,7 @@ use tonic::{Request, Response, Status};
 
 use super::{ClusterApi, Reply};
 use crate::{
-    api::{
-        member_problems::{controller_problem, merge_problems, refused_nodes},
-        version_gate::{FEATURES, all_know},
-    },
+    api::member_problems::{controller_problem, merge_problems, refused_nodes},
     forward::requester,
     renewal::yet_to_renew,
     status::{members_not_changed, retry_same_id},
@@ -192,28 +186,13 @@ impl ClusterApi {
             Err(_) => return Err(Status::invalid_argument("overlay-port: use 1 to 65535")),
         };
         let overlay_encryption = asked.overlay_encryption.unwrap_or(before.overlay_encryption);
-        if (overlay_port, overlay_encryption) != (before.overlay_port, before.overlay_encryption) {
-            all_know(&self.cluster.read(), FEATURES, "does not know the network between hosts")?;
-        }
         let renew_expired_for = asked.renew_expired_for.unwrap_or(before.renew_expired_for);
-        if renew_expired_for != before.renew_expired_for {
-            all_know(&self.cluster.read(), LATE_RENEWAL, "does not know the setting renew-expired-for")?;
-        }
         let rebalance = asked.rebalance.unwrap_or(before.rebalance);
-        if rebalance != before.rebalance {
-            all_know(&self.cluster.read(), FEATURES, "does not know the setting rebalance")?;
-        }
         let subnet_pool = asked.subnet_pool.as_deref().map_or(Ok(before.subnet_pool), parse_pool)?;
-        if subnet_pool != before.subnet_pool {
-            all_know(&self.cluster.read(), SUBNET_POOL, "does not know the setting subnet-pool")?;
-        }
         let acme_directory = asked.acme_directory.as_deref().map(parse_directory).transpose()?;
         let acme_directory = acme_directory.unwrap_or_else(|| before.acme_directory.clone());
         let trusted_proxies = asked.trusted_proxies.as_deref().map(parse_proxies).transpose()?;
         let trusted_proxies = trusted_proxies.unwrap_or_else(|| before.trusted_proxies.clone());
-        if acme_directory != before.acme_directory || trusted_proxies != before.trusted_proxies {
-            all_know(&self.cluster.read(), PROXY, "does not know the settings acme-directory and trusted-proxies")?;
-        }
         let settings = Settings {
             replace_controller_after: asked.replace_controller_after,
             brake_for: asked.brake_for,

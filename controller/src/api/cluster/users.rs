@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use roster_controller_core::{
-    protocol::{ACCESS_END, REPLACED_CERTIFICATES},
-    state::{CertificateHolder, ClusterState, UserRole, command::Command},
-};
+use roster_controller_core::state::{CertificateHolder, ClusterState, UserRole, command::Command};
 use roster_model::{collect::CollectBTree, id::NodeId, time::Timestamp};
 use roster_proto::wire;
 use roster_tls::Role;
@@ -13,10 +10,7 @@ use tonic::{Request, Response, Status};
 
 use super::{ClusterApi, Reply};
 use crate::{
-    api::{
-        enroll::{USER_LIFETIME, limit_lifetime},
-        version_gate::all_know,
-    },
+    api::enroll::{USER_LIFETIME, limit_lifetime},
     forward::requester,
     identity::{credentials, sign_after_revocation},
 };
@@ -57,37 +51,18 @@ impl ClusterApi {
         }
         let state = self.cluster.read();
         let access_ends = match access_ends {
-            Some(end) => {
-                all_know(&state, ACCESS_END, "cannot end a user's access")?;
-                Some(Timestamp(end))
-            }
+            Some(end) => Some(Timestamp(end)),
             // Replacing lost credentials must not extend the access.
             None => state.security.users.get(&name).and_then(|user| user.access_ends),
         };
         let lifetime = limit_lifetime(lifetime, &name, access_ends)?;
-        let revokes_until = self.revocation_of_earlier_certificates(&state, &name)?;
+        // A name that the state does not have may have certificates too, from changes that a restore has lost.
+        let revokes_until =
+            Some(state.security.revocation_time(&CertificateHolder::User(name.clone()), self.cluster.now()));
         let signed = sign_after_revocation(&state, &signing_request, certified, &name, lifetime, revokes_until)?;
         let command = Command::PutUser { name, role, grant: signed.grant, revokes_until, access_ends };
         self.cluster.change_for(requester, command).await?;
         Ok(Response::new(credentials(&self.cluster.read(), signed.certificate, 0)))
-    }
-
-    /// A name that the state does not have may have certificates too, from changes that a restore has lost.
-    fn revocation_of_earlier_certificates(
-        &self,
-        state: &ClusterState,
-        name: &str,
-    ) -> Result<Option<Timestamp>, Status> {
-        if let Err(status) = all_know(state, REPLACED_CERTIFICATES, "cannot replace a user's certificate") {
-            if !state.security.users.contains_key(name) {
-                return Ok(None);
-            }
-            return Err(Status::failed_precondition(format!(
-                "{}; or run `rctl user rm {name}` first",
-                status.message()
-            )));
-        }
-        Ok(Some(state.security.revocation_time(&CertificateHolder::User(name.to_owned()), self.cluster.now())))
     }
 
     pub(super) fn users(&self, state: &ClusterState) -> wire::ListUsersResponse {

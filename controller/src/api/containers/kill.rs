@@ -2,10 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use roster_controller_core::{
-    protocol::{CONVERGENCE, SIGNAL_EVENTS},
-    state::command::Command,
-};
+use roster_controller_core::state::command::Command;
 use roster_model::{collect::CollectBTree, task::Task};
 use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
 use roster_util::error::chain;
@@ -31,7 +28,7 @@ pub(super) async fn mark_signaled(cluster: &Cluster, tasks: &[Arc<Task>], signal
     let terminates =
         matches!(signal.to_uppercase().trim_start_matches("SIG"), "TERM" | "15" | "INT" | "2" | "QUIT" | "3");
     let tasks = tasks.iter().filter(|task| task.container.is_none()).map(|task| task.id.clone()).collect_set();
-    if terminates && !tasks.is_empty() && cluster.read().controllers_support(CONVERGENCE) {
+    if terminates && !tasks.is_empty() {
         cluster.change(Command::MarkSignaled { tasks }).await?;
     }
     Ok(())
@@ -67,7 +64,7 @@ pub(super) async fn kill(
 /// Records who has sent the signal, because its result looks like a crash. A failure is only logged: the caller might
 /// otherwise send the signal again.
 pub(super) async fn record(cluster: &Cluster, requester: Requester, tasks: &[wire::TaskName], signal: String) {
-    if tasks.is_empty() || !cluster.read().controllers_support(SIGNAL_EVENTS) {
+    if tasks.is_empty() {
         return;
     }
     let tasks = tasks.iter().filter_map(|name| name.task.parse().ok()).collect();

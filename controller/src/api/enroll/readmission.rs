@@ -3,20 +3,14 @@
 
 use std::time::Duration;
 
-use roster_controller_core::{
-    protocol::LATE_RENEWAL,
-    state::{ClusterState, Grant, command::Command},
-};
+use roster_controller_core::state::{ClusterState, Grant, command::Command};
 use roster_model::id::NodeId;
 use roster_proto::{call, wire};
 use roster_tls::{Certificate, ProofError, Role, ValidityError, fingerprint, verify_proof};
 use tonic::{Status, metadata::MetadataValue};
 
 use super::EnrollApi;
-use crate::{
-    api::version_gate::all_know,
-    identity::{credentials, holder, sign},
-};
+use crate::identity::{credentials, holder, sign};
 
 const JOIN: &str =
     "run `rctl cluster join TOKEN --agent` on its host, with a token from `rctl token create --role agent`";
@@ -98,12 +92,9 @@ impl EnrollApi {
     pub(super) async fn renew_invalid(&self, request: &wire::EnrollRequest) -> Result<wire::Credentials, Status> {
         let state = self.cluster.read();
         let node = ProvenNode::verify(&state, request)?;
-        self.check_renewal(&state, &node)
-            .map_err(Status::from)
-            .and_then(|()| all_know(&state, LATE_RENEWAL, "cannot renew expired certificates"))
-            .inspect_err(|status| {
-                self.cluster.refusals().record(Role::Agent, &request.name, status.message().to_owned())
-            })?;
+        self.check_renewal(&state, &node).map_err(Status::from).inspect_err(|status| {
+            self.cluster.refusals().record(Role::Agent, &request.name, status.message().to_owned())
+        })?;
         self.readmit(&state, node, None).await
     }
 
@@ -116,7 +107,7 @@ impl EnrollApi {
         token: &str,
     ) -> Result<Option<wire::Credentials>, Status> {
         let node = match ProvenNode::verify(state, request) {
-            Ok(node) if state.supports_late_renewal() && !node.is_removed(state) => node,
+            Ok(node) if !node.is_removed(state) => node,
             _ => return Ok(None),
         };
         // The caller may be a clone, whose new certificate would supersede that of the connected host.

@@ -139,7 +139,6 @@ fn a_renewal_has_no_event_and_a_link_excludes_old_controllers() {
     assert_eq!(world.state.events().count(), events);
     let restored = ClusterState::decode(&world.state.encode()).unwrap();
     assert_eq!(reported(&restored), [wire::Fault::from(Fault { until, ..fault })]);
-    assert_eq!(restored.joinable_protocols(&(1..=LINKS)), LINKS..=LINKS);
 }
 
 #[test]

@@ -12,16 +12,12 @@ use std::{
 
 use futures::future::join_all;
 use rand::seq::IndexedRandom;
-use roster_controller_core::{
-    protocol::IMAGE_ARCHITECTURES,
-    state::{
-        ClusterState, Service,
-        command::{Command, DataInventory},
-    },
+use roster_controller_core::state::{
+    ClusterState, Service,
+    command::{Command, DataInventory},
 };
 use roster_model::{
     architecture::{Architectures, normalize, runs_any},
-    feature::Feature,
     id::NodeId,
     spec::StackSpec,
     task::TaskState,
@@ -128,8 +124,7 @@ async fn find(
     KnownImages(known): KnownImages,
     asks: impl Fn(&str, bool) -> bool,
 ) -> BTreeMap<String, Architectures> {
-    let can_report = state.nodes.keys().any(|node| state.node_knows(node, Feature::ImageArchitectures));
-    if !can_report || !state.controllers_support(IMAGE_ARCHITECTURES) {
+    if state.nodes.is_empty() {
         return BTreeMap::new();
     }
     let mut users: BTreeMap<&String, Vec<&Service>> = BTreeMap::new();
@@ -186,7 +181,7 @@ fn decide(
 
 fn held(state: &ClusterState, seen: &Seen) -> Architectures {
     let of_holder = |(node, reported): (&NodeId, &Architectures)| match reported.is_empty() {
-        // An older agent is assumed to have its own variant.
+        // An image that states no architecture is assumed to be for its node's.
         true => [normalize(&share::kind(state, node.as_str()))].into(),
         false => reported.clone(),
     };
@@ -199,8 +194,7 @@ pub(super) async fn ask_registry(
     image: &str,
     credentials: Option<wire::RegistryLogin>,
 ) -> Registry {
-    let mut nodes = able(state);
-    nodes.retain(|node| state.node_knows(node, Feature::ImageArchitectures));
+    let nodes = able(state);
     let Some(node) = nodes.choose(&mut rand::rng()).copied() else { return Registry::Unknown };
     let resolve = wire::ImageResolve {
         reference: image.to_owned(),

@@ -3,10 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_controller_core::{
-    protocol::CREATORS,
-    state::{ClusterState, Owner, command::Command},
-};
+use roster_controller_core::state::{ClusterState, Owner, command::Command};
 use roster_model::{
     collect::CollectBTree,
     image::ImageName,
@@ -34,7 +31,7 @@ pub(in crate::api) fn tags_of(images: &[wire::ImageInfo]) -> Tags {
 
 /// A failure is only logged, because the tags have moved and the caller must learn that.
 pub(in crate::api) async fn record(cluster: &Cluster, requester: &Requester, images: Tags, is_for_service: bool) {
-    if images.is_empty() || !cluster.read().controllers_support(CREATORS) {
+    if images.is_empty() {
         return;
     }
     let command = Command::NoteTags { images, is_for_service };

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use roster_controller_core::state::ClusterState;
-use roster_model::{feature::Feature, id::NodeId};
+use roster_model::id::NodeId;
 use roster_proto::wire::{self, request::Request};
 
 use crate::dispatch::broker::Broker;
@@ -12,7 +12,7 @@ use crate::dispatch::broker::Broker;
 const COLLECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Has the nodes remove old images if they are short of space.
-pub(crate) async fn collect_garbage(state: Arc<ClusterState>, broker: Arc<Broker>, mut nodes: Vec<NodeId>) {
+pub(crate) async fn collect_garbage(state: Arc<ClusterState>, broker: Arc<Broker>, nodes: Vec<NodeId>) {
     let in_use = match super::in_use(&state) {
         Ok(in_use) => Vec::from_iter(in_use),
         Err(status) => {
@@ -20,7 +20,6 @@ pub(crate) async fn collect_garbage(state: Arc<ClusterState>, broker: Arc<Broker
             return;
         }
     };
-    nodes.retain(|node| state.node_knows(node, Feature::DirectImages));
     let requests = nodes.iter().map(async |node| {
         let request = Request::ImageCare(wire::ImageCare { in_use: in_use.clone(), surplus: Vec::new() });
         let response = async { broker.request(node, request).await?.next().await.transpose() };

@@ -3,20 +3,14 @@
 use std::collections::BTreeSet;
 
 use roster_controller_core::state::ClusterState;
-use roster_model::{collect::CollectBTree, feature::Feature, id::NodeId};
+use roster_model::{collect::CollectBTree, id::NodeId};
 use tonic::Status;
 
 use super::share::kind;
 
 /// The nodes that create the image. The archive does not state its architecture, so the nodes must all have the same
 /// one, which is assumed.
-pub(super) fn importers(state: &ClusterState, mut nodes: Vec<NodeId>) -> Result<Vec<NodeId>, Status> {
-    nodes.retain(|node| state.node_knows(node, Feature::Builds));
-    if nodes.is_empty() {
-        return Err(Status::failed_precondition(
-            "no node's agent can import a file system as an image yet: upgrade one",
-        ));
-    }
+pub(super) fn importers(state: &ClusterState, nodes: Vec<NodeId>) -> Result<Vec<NodeId>, Status> {
     let kinds: BTreeSet<String> = nodes.iter().map(|node| kind(state, node.as_str())).collect_set();
     if kinds.len() > 1 {
         let kinds: Vec<String> = kinds.into_iter().collect();

@@ -38,7 +38,7 @@ pub(in crate::api) async fn remove(
         needed: users.keys().map(|image| (*image).to_owned()).collect(),
     };
     let checks = nodes.iter().map(|node| resolve::seen_by(broker, node, Request::ImageRemoveCheck(check.clone())));
-    let (mut holders, mut unchecked, mut lost) = (Vec::new(), Vec::new(), BTreeMap::<_, BTreeSet<_>>::new());
+    let (mut holders, mut lost) = (Vec::new(), BTreeMap::<_, BTreeSet<_>>::new());
     let (mut absent, mut errors) = (Vec::new(), Vec::new());
     for (node, answer) in nodes.iter().zip(join_all(checks).await) {
         match answer {
@@ -49,8 +49,6 @@ pub(in crate::api) async fn remove(
                 }
             }
             Err(error @ NodeRequestError::Failed { kind: Kind::NotFound, .. }) => absent.push(error),
-            // An older agent does not know the check. A malformed reference fails again in the removal.
-            Err(NodeRequestError::Failed { kind: Kind::Invalid, .. }) => unchecked.push(node),
             Err(error) => errors.push(error),
         }
     }
@@ -60,22 +58,18 @@ pub(in crate::api) async fn remove(
     let others = resolve::able(state).into_iter().filter(|node| !nodes.contains(node)).collect();
     refuse_needed(state, broker, &users, &lost, others, &reference, caller).await.map_err(refused)?;
 
-    // Older agents may still refuse, so they go first, one at a time, and those with tasks before the others.
-    unchecked.sort_by_key(|node| state.tasks_on(node).next().is_none());
     let request = Request::ImageRemove(wire::ImageRemove { reference });
     let mut removed = Vec::new();
-    for batch in unchecked.chunks(1).chain([holders.as_slice()]) {
-        let answers = join_all(batch.iter().map(|node| ask(broker, node, request.clone()))).await;
-        for (node, answer) in batch.iter().zip(answers) {
-            match answer {
-                Ok(_) => removed.push(node.to_string()),
-                Err(error @ NodeRequestError::Failed { kind: Kind::NotFound, .. }) => absent.push(error),
-                Err(error) => errors.push(error),
-            }
+    let answers = join_all(holders.iter().map(|node| ask(broker, node, request.clone()))).await;
+    for (node, answer) in holders.iter().zip(answers) {
+        match answer {
+            Ok(_) => removed.push(node.to_string()),
+            Err(error @ NodeRequestError::Failed { kind: Kind::NotFound, .. }) => absent.push(error),
+            Err(error) => errors.push(error),
         }
-        if !errors.is_empty() {
-            return Err(partial_failure(errors, "it was removed from", &removed));
-        }
+    }
+    if !errors.is_empty() {
+        return Err(partial_failure(errors, "it was removed from", &removed));
     }
     if removed.is_empty() { Err(AskErrors(absent).into()) } else { Ok(removed) }
 }

@@ -18,7 +18,6 @@ use rand::seq::IndexedRandom;
 use roster_controller_core::state::ClusterState;
 use roster_model::{
     architecture::{Architectures, EMULATES_LABEL, normalize},
-    feature::Feature,
     id::{NodeId, ServiceId, ServiceName, StackName},
     image::ImageName,
     node::NodeState,
@@ -55,7 +54,7 @@ pub(super) struct Seen {
     digests: BTreeSet<String>,
     /// The digests with which nodes have pushed it. From then on, the registry decides what the tag means.
     pub(super) pushed: BTreeSet<String>,
-    /// The nodes that have it, with the architectures that each reports. An older agent reports none.
+    /// The nodes that have it, with the architectures that each reports.
     pub(super) holders: BTreeMap<NodeId, Architectures>,
     /// The nodes that said whether they have it.
     pub(super) responded: Arc<BTreeSet<NodeId>>,
@@ -215,10 +214,6 @@ pub(in crate::api) async fn refuse_missing(
         added.extend(spec.images().filter(is_added).map(|image| (image.to_owned(), (id, *spec))));
     }
     let nodes = able(state);
-    // An older agent cannot say whether it has an image.
-    if nodes.len() < state.nodes.keys().filter(|node| state.node_is_ready(node)).count() {
-        return Ok(());
-    }
     let seen = look(broker, nodes, &added.keys().collect()).await;
     for (image, (id, spec)) in added {
         if seen[&image].is_here {
@@ -397,8 +392,7 @@ async fn ask(
     login: Option<&wire::RegistryLogin>,
     timeout: Duration,
 ) -> RegistryLookup {
-    let mut nodes = able(state);
-    nodes.retain(|node| variant.is_empty() || state.node_knows(node, Feature::Diagnostics));
+    let nodes = able(state);
     let Some(node) = nodes.choose(&mut rand::rng()).copied() else { return RegistryLookup::Nothing };
     let ask = |credentials, download| {
         ask_node(
@@ -478,8 +472,7 @@ pub(super) async fn seen_by(
 }
 
 pub(super) fn able(state: &ClusterState) -> Vec<&NodeId> {
-    let ready = state.nodes.values().filter(|node| node.state == NodeState::Ready).map(|node| &node.id);
-    ready.filter(|node| state.node_knows(node, Feature::SharedImages)).collect()
+    state.nodes.values().filter(|node| node.state == NodeState::Ready).map(|node| &node.id).collect()
 }
 
 #[cfg(test)]

@@ -13,16 +13,12 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_controller_core::{
-    protocol::MISSED_TAGS,
-    state::{
-        ClusterState, MissedTagsChange,
-        command::{Command, DataInventory},
-    },
+use roster_controller_core::state::{
+    ClusterState, MissedTagsChange,
+    command::{Command, DataInventory},
 };
 use roster_model::{
     collect::CollectBTree,
-    feature::Feature,
     id::NodeId,
     image::ImageName,
     node::{Availability, Node, NodeState},
@@ -129,11 +125,10 @@ impl Sharing<'_> {
         // An earlier record of the tag would move it back.
         let missed: Vec<&NodeId> =
             alike.filter(|node| !reached.contains(node) || state.missed_tag(node, &tag).is_some()).collect();
-        if missed.is_empty() || !state.controllers_support(MISSED_TAGS) {
+        if missed.is_empty() {
             return Vec::new();
         }
-        let nodes =
-            missed.iter().copied().filter(|node| state.node_knows(node, Feature::SharedImages)).cloned().collect_set();
+        let nodes = missed.iter().copied().cloned().collect_set();
         let missed_tags = vec![MissedTagsChange::Missed { nodes, tag: tag.clone(), image: id.to_owned() }];
         let recorded = self
             .cluster
@@ -159,19 +154,12 @@ impl Sharing<'_> {
         id: &str,
         names: &[String],
     ) -> Result<Option<wire::ImageInfo>, NodeRequestError> {
-        if self.state.node_knows(node, Feature::SharedImages) {
-            let name = wire::ImageName { image: id.to_owned(), names: names.to_vec() };
-            return Ok(ask(self.broker, node, Request::ImageName(name)).await?.pop());
-        }
-        let listed = ask(self.broker, node, Request::ImageList(wire::ImageList {})).await?;
-        Ok(listed.into_iter().find(|image| image.id == id && is_called(image, names)))
+        let name = wire::ImageName { image: id.to_owned(), names: names.to_vec() };
+        Ok(ask(self.broker, node, Request::ImageName(name)).await?.pop())
     }
 
     async fn copy(&self, kind: &str, id: &str, names: &[String], shared: &mut Shared) {
-        let Some(from) = shared.images.iter().find_map(|image| {
-            let node = NodeId::new(image.node.as_str()).ok()?;
-            self.state.node_knows(&node, Feature::Builds).then_some(node)
-        }) else {
+        let Some(from) = shared.images.iter().find_map(|image| NodeId::new(image.node.as_str()).ok()) else {
             return;
         };
         let repository = names.first().and_then(|name| name.rsplit_once(':')).map_or("", |(repository, _)| repository);
@@ -216,11 +204,7 @@ pub(crate) fn lacking(
     reach: Reach,
     lot: &str,
 ) -> Vec<NodeId> {
-    let (sharing, mut lacking): (Vec<&Node>, Vec<&Node>) =
-        ready(state, kind).partition(|node| state.node_knows(&node.id, Feature::SharedImages));
-    // Older agents cannot fetch images from other nodes.
-    lacking.retain(|node| !has(there, &node.id));
-    let (copies, mut others): (Vec<&Node>, Vec<&Node>) = sharing.into_iter().partition(|node| has(there, &node.id));
+    let (copies, mut others): (Vec<&Node>, Vec<&Node>) = ready(state, kind).partition(|node| has(there, &node.id));
     match reach {
         Reach::Named => return Vec::new(),
         Reach::Everyone => {}
@@ -230,7 +214,7 @@ pub(crate) fn lacking(
             others.truncate(COPIES.saturating_sub(copies.len()));
         }
     }
-    lacking.into_iter().chain(others).map(|node| node.id.clone()).collect()
+    others.into_iter().map(|node| node.id.clone()).collect()
 }
 
 /// Rendezvous hash weight of a node for a key: few assignments change when a node joins or leaves.
@@ -253,13 +237,6 @@ pub(crate) fn kind(state: &ClusterState, node: &str) -> String {
 
 pub(super) fn has(images: &[wire::ImageInfo], node: &NodeId) -> bool {
     images.iter().any(|image| image.node == node.as_str())
-}
-
-/// Whether the image has all these names. Nodes report names in short form, with a tag.
-fn is_called(image: &wire::ImageInfo, names: &[String]) -> bool {
-    let familiar = |name: &String| ImageName::split(name).familiar();
-    let known: BTreeSet<String> = image.names.iter().map(familiar).collect_set();
-    names.iter().all(|name| known.contains(&familiar(name)))
 }
 
 #[cfg(test)]

@@ -11,7 +11,6 @@ use roster_model::{
     cause::{Cause, StopReason},
     collect::CollectBTree,
     event::{Action, REPEAT_WINDOW},
-    feature::Feature,
     id::{NodeId, ServiceId, Slot, TaskId},
     report::Subject,
     task::{Desired, Task, TaskState},
@@ -171,12 +170,6 @@ impl Scope {
             return Err(Status::resource_exhausted(format!(
                 "more than {MAX_TASKS} tasks match: name a service or a task"
             )));
-        }
-        let is_too_old = |log: &&Log| self.query.pattern.is_some() && !state.node_knows(&log.node, Feature::History);
-        if let Some(Log { node, .. }) = logs.iter().filter(|log| state.nodes.contains_key(&log.node)).find(is_too_old) {
-            let text =
-                format!("node {node} runs an earlier release, which cannot filter lines: upgrade it, or use grep");
-            return Err(Status::failed_precondition(text));
         }
         Ok(logs)
     }

@@ -1,13 +1,10 @@
 //! Saves the snapshots from before a stack's last change, which no later one replaces, from a node that is removed.
 
-use roster_controller_core::{
-    protocol::SNAPSHOT_RELOCATION,
-    state::{ClusterState, VolumeCopy},
-};
+use roster_controller_core::state::{ClusterState, VolumeCopy};
 use roster_model::id::NodeId;
 use tonic::Status;
 
-use crate::api::{Api, version_gate::all_know};
+use crate::api::Api;
 
 /// Returns a note for each copy. A copy on a node that was already Down, or on the last node, is given up.
 pub(super) async fn relocate(api: &Api, node: &NodeId) -> Result<Vec<String>, Status> {
@@ -27,7 +24,6 @@ pub(super) async fn relocate(api: &Api, node: &NodeId) -> Result<Vec<String>, St
         };
         let mut relocated = Vec::new();
         if was_ready {
-            all_know(&state, SNAPSHOT_RELOCATION, "cannot do that").map_err(|status| refusal(status.message()))?;
             relocated = api.snapshots.relocate(copy).await.map_err(|failure| refusal(&failure.to_string()))?;
         }
         if relocated.is_empty() {

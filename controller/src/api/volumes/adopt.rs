@@ -3,12 +3,9 @@
 use std::sync::Arc;
 
 use futures::future::try_join_all;
-use roster_controller_core::{
-    protocol::ADOPTION,
-    state::{
-        ClusterState, ReplicaVolume, Volume,
-        command::{Command, CommandError},
-    },
+use roster_controller_core::state::{
+    ClusterState, ReplicaVolume, Volume,
+    command::{Command, CommandError},
 };
 use roster_controller_planner::VolumeGroup;
 use roster_model::{
@@ -20,7 +17,7 @@ use roster_proto::wire;
 use tonic::Status;
 
 use crate::{
-    api::{filter::resolve_node, version_gate::all_know},
+    api::filter::resolve_node,
     dispatch::broker::Broker,
     status::{invalid_id, refused},
     survey,
@@ -31,7 +28,6 @@ pub(super) async fn command(
     broker: &Arc<Broker>,
     request: wire::AdoptVolumeRequest,
 ) -> Result<Command, Status> {
-    all_know(state, ADOPTION, "cannot adopt volumes")?;
     let name = VolumeName::new(request.name).map_err(invalid_id)?;
     let node = resolve_node(state, &request.node)?;
     let cannot = |why| Status::failed_precondition(format!("cannot use the data of volume {name} on {node}: {why}"));

@@ -10,7 +10,6 @@ use roster_controller_core::state::{
 use roster_model::{
     cause::Cause,
     collect::CollectBTree,
-    feature::Feature,
     id::{NodeId, VolumeName},
     report::{CopyRole, ServicePlan},
 };
@@ -99,7 +98,7 @@ pub(in crate::api) async fn warn_of_earlier_data(
     let list = async |node: NodeId| {
         Some(survey::listed(&node, survey::query_briefly(broker, &node, survey::listing([], false)).await?))
     };
-    let nodes = survey::ready(state).into_iter().filter(|node| state.node_knows(node, Feature::WrittenVolumes));
+    let nodes = survey::ready(state).into_iter();
     let mut found: Vec<_> = join_all(nodes.map(list)).await.into_iter().flatten().flatten().collect();
     found.retain(|volume| volume.name.is_of_replica());
     for (ServicePlan { service, slots, .. }, warnings) in created {

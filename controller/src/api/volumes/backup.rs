@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use roster_controller_core::protocol::BACKUPS;
 use roster_model::{
     id::{StackName, VolumeName},
     spec::SnapshotPolicy,
@@ -10,9 +9,9 @@ use roster_model::{
 use roster_proto::wire::{self, backup_data_request::Subject};
 use tonic::Status;
 
-use super::{files, restores};
+use super::files;
 use crate::{
-    api::{Api, Reply, ReplyStream, version_gate::all_know},
+    api::{Api, Reply, ReplyStream},
     leader::snapshots::{BackupRequest, BackupScope},
     stack_data,
     status::{invalid_id, refused},
@@ -20,7 +19,6 @@ use crate::{
 
 pub(super) async fn list(api: &Api, request: wire::StackDataRequest) -> Result<wire::DataItems, Status> {
     let (state, stack) = (api.cluster.read(), StackName::new(request.stack).map_err(invalid_id)?);
-    all_know(&state, BACKUPS, "cannot back up and restore stacks")?;
     if let Some(restore) = state.restore_of(&stack).filter(|restore| restore.may_abort()) {
         return Err(refused(state.busy_with(restore, &stack)));
     }
@@ -29,7 +27,8 @@ pub(super) async fn list(api: &Api, request: wire::StackDataRequest) -> Result<w
     } else {
         stack_data::list_by_node(&api.broker, &state, &stack).await?
     };
-    Ok(wire::DataItems { items, supports_restores: restores::is_supported(&state), ..Default::default() })
+    // Without the flag, the rctl of 0.7.0 would restore with calls that no longer exist.
+    Ok(wire::DataItems { items, supports_restores: true, ..Default::default() })
 }
 
 pub(super) async fn stream(

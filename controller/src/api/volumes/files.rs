@@ -31,12 +31,7 @@ use super::{
     upload::{self, EMPTY_ARCHIVE},
 };
 use crate::{
-    api::{
-        Api,
-        filter::resolve_node,
-        validate::validated_volume,
-        version_gate::{FEATURES, all_know},
-    },
+    api::{Api, filter::resolve_node, validate::validated_volume},
     cluster::{Cluster, Requester},
     dispatch::broker::{Broker, Part},
     leader::found_copies,
@@ -137,14 +132,11 @@ pub(super) async fn import(
     };
     let has_own_files = state.volumes.get(&name).is_none_or(|volume| volume.spec.file_system.is_none());
     let replaces_data = mode == Mode::Replace && has_own_files && !matches!(target, Target::New(_));
-    if replaces_data && restores::is_supported(&state) {
+    if replaces_data {
         if !header.restarts_users {
             import_order::for_agent(&state, &name, &node, mode)?;
         }
         return restores::replace(api, requester.clone(), name, node, chunks(archive)).await;
-    }
-    if matches!(target, Target::ReplacesLostNode(_)) {
-        return replace_lost_node(cluster, broker, name, node, archive).await;
     }
     let mode = if mode == Mode::Add && header.force { Mode::Force } else { mode };
     // Refuse before anything is recorded.
@@ -251,7 +243,6 @@ async fn record(cluster: &Cluster, requester: &Requester, name: &VolumeName, nod
         if !state.volumes.contains_key(name) {
             let spec = VolumeSpec::default();
             validated_volume(name, &spec).map_err(Status::invalid_argument)?;
-            all_know(&state, FEATURES, "does not know volumes")?;
             cluster.change_for(requester.without_id(), Command::CreateVolume { volume: name.clone(), spec }).await?;
         }
         // Before the data is sent, so that replicas wait for it on this node instead of starting empty on another.
@@ -277,19 +268,4 @@ fn chunks(archive: Streaming<wire::ImportVolumeRequest>) -> impl Stream<Item = R
         Some(Sent::Data(data)) => Ok(data),
         _ => Err(Status::invalid_argument("after the first message only data may follow")),
     })
-}
-
-/// The lost node's data is abandoned only once the whole archive has arrived, so that a failed import changes nothing.
-async fn replace_lost_node(
-    cluster: &Cluster,
-    broker: &Arc<Broker>,
-    name: VolumeName,
-    node: NodeId,
-    archive: Streaming<wire::ImportVolumeRequest>,
-) -> Result<wire::ImportVolumeResponse, Status> {
-    let old_content = send(cluster, broker, &name, &node, Mode::Replace, archive).await?;
-    let state = cluster.read();
-    let mark = Some(state.unused_epoch(&name).max(state.version));
-    cluster.change(Command::AdoptVolume { volume: name, node: node.clone(), mark, base: state.version }).await?;
-    Ok(wire::ImportVolumeResponse { node: node.to_string(), old_content, restore: None })
 }

@@ -2,19 +2,15 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use roster_controller_core::{
-    protocol::{MOVES, RECOVERY},
-    state::{
-        ClusterState, CopyReason, MoveOptions, MovePhase, MoveStep, VolumeCopy, VolumeMove,
-        command::{Command, CommandError, Entry, Outcome},
-    },
+use roster_controller_core::state::{
+    ClusterState, CopyReason, MoveOptions, MovePhase, MoveStep, VolumeCopy, VolumeMove,
+    command::{Command, CommandError, Entry, Outcome},
 };
 use roster_controller_planner::{Clock, Revert, VolumeGroup, task_condition};
 use roster_model::{
     assignment::VolumeIdentity,
     cause::StopReason,
     collect::CollectBTree,
-    feature::Feature,
     id::{NodeId, ServiceId, Slot, Version, VolumeName},
     report::NodeVolume,
     task::{Desired, Task, TaskCondition},
@@ -23,7 +19,7 @@ use roster_proto::wire::{self, volume_move::Phase, volume_request::Request};
 use tonic::Status;
 
 use crate::{
-    api::{Api, filter::resolve_node, version_gate::all_know},
+    api::{Api, filter::resolve_node},
     cluster::Requester,
     status::{invalid_id, refused},
     survey,
@@ -49,7 +45,6 @@ pub(super) async fn begin(
     request: wire::MoveVolumeRequest,
 ) -> Result<wire::VolumeMove, Status> {
     let state = api.cluster.read();
-    all_know(&state, MOVES, "cannot move volumes")?;
     let name = VolumeName::new(request.name.as_str()).map_err(invalid_id)?;
     let wanted = request.to.as_deref().map(|node| resolve_node(&state, node)).transpose()?;
     let is_same = |moved: &&Arc<VolumeMove>| !request.revert && wanted.as_ref().is_none_or(|to| *to == moved.to);
@@ -122,9 +117,6 @@ fn movable<'a>(state: &'a ClusterState, name: &VolumeName) -> Result<VolumeGroup
         Some(moving) => Err(CommandError::VolumeMoving(moving.clone())),
         None if !state.node_is_ready(group.node) => {
             Err(cannot(name, format!("its node {} is unreachable", group.node)))
-        }
-        None if !state.node_knows(group.node, Feature::VolumeMoves) => {
-            Err(cannot(name, format!("the agent of {} is too old for that; upgrade it", group.node)))
         }
         None => Ok(group),
     }
@@ -230,11 +222,7 @@ fn not_restored(state: &ClusterState, revert: &Revert<'_>) -> Vec<String> {
             .collect();
     }
     let mut warnings = Vec::new();
-    // Beside older controllers, only anonymous volumes can stay behind.
-    for name in revert
-        .other_volumes()
-        .filter(|name| revert.lost.volumes.contains(*name) || !state.controllers_support(RECOVERY))
-    {
+    for name in revert.other_volumes().filter(|name| revert.lost.volumes.contains(*name)) {
         let volume = state.volumes.get(name);
         if volume.is_some_and(|volume| volume.is_as_sent || !volume.has_data()) {
             continue;

@@ -7,13 +7,9 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_controller_core::{
-    protocol::PROJECT_FILES,
-    state::{ClusterState, Presence},
-};
+use roster_controller_core::state::{ClusterState, Presence};
 use roster_controller_planner::eligible_nodes;
 use roster_model::{
-    feature::Feature,
     id::{NodeId, VolumeName},
     spec::Placement,
 };
@@ -35,9 +31,6 @@ pub(super) async fn locate(
     state: &ClusterState,
     wire::LocateFilesRequest { stack, paths, placements }: wire::LocateFilesRequest,
 ) -> Result<wire::LocateFilesResponse, Status> {
-    if !state.controllers_support(PROJECT_FILES) {
-        return Err(Status::unimplemented("a controller runs an earlier release, which does not know project files"));
-    }
     let mut response = wire::LocateFilesResponse::default();
     for (service, placement) in placements {
         let placement = Placement::try_from(placement).map_err(malformed)?;
@@ -87,7 +80,7 @@ pub(super) async fn check(
     let name = VolumeName::new(request.volume.clone()).map_err(invalid_id)?;
     let nodes = state.volumes.get(&name).map(|volume| volume.all_nodes()).unwrap_or_default();
     let mut paths = BTreeSet::new();
-    for node in nodes.into_iter().filter(|node| state.node_knows(node, Feature::VolumeFiles)) {
+    for node in nodes {
         for answer in survey::send_query(broker, node, Request::CheckFiles(request.clone())).await? {
             if let Answer::Conflicts(conflicts) = answer {
                 paths.extend(conflicts.paths);
@@ -109,11 +102,9 @@ pub(super) fn candidates(state: &ClusterState, request: &wire::ProjectFilesReque
         _ => return Err(Status::invalid_argument("name a volume, an image, or a host path and its node")),
     };
     let Some(first) = nodes.first().cloned() else { return Ok(nodes) };
-    nodes.retain(|node| state.node_is_ready(node) && state.node_knows(node, Feature::ProjectListings));
+    nodes.retain(|node| state.node_is_ready(node));
     if !nodes.is_empty() {
         Ok(nodes)
-    } else if state.node_is_ready(&first) {
-        Err(Status::unimplemented(format!("node {first} runs an earlier release: upgrade it")))
     } else {
         Err(Status::failed_precondition(format!("node {first} is unreachable: start that host")))
     }

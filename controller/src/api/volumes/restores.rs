@@ -10,17 +10,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures::{Stream, stream};
 use roster_backup::{Item, Location};
-use roster_controller_core::{
-    protocol::RESTORES,
-    state::{
-        ClusterState, LocalPart, LocalTarget, MoveOptions, MovePhase, Restore, RestorePlan, VolumeUse, command::Command,
-    },
+use roster_controller_core::state::{
+    ClusterState, LocalPart, LocalTarget, MoveOptions, MovePhase, Restore, RestorePlan, VolumeUse, command::Command,
 };
 use roster_controller_planner::VolumeGroup;
-use roster_model::{
-    feature::Feature,
-    id::{NodeId, StackName, Version, VolumeName},
-};
+use roster_model::id::{NodeId, StackName, Version, VolumeName};
 use roster_proto::wire::{self, restore_data_request::Part, restore_status::Data, volume_move::Phase};
 use tonic::{Status, Streaming};
 
@@ -30,27 +24,7 @@ use super::{
     moves::{self, Purpose},
     revision_data,
 };
-use crate::{
-    api::{Api, version_gate::all_know},
-    cluster::Requester,
-    status::invalid_id,
-    survey,
-};
-
-pub(super) fn is_supported(state: &ClusterState) -> bool {
-    state.controllers_support(RESTORES)
-        && survey::ready(state).iter().all(|node| state.node_knows(node, Feature::Restores))
-}
-
-fn require_support(state: &ClusterState) -> Result<(), Status> {
-    all_know(state, RESTORES, "cannot restore in one step")?;
-    match survey::ready(state).iter().find(|node| !state.node_knows(node, Feature::Restores)) {
-        Some(node) => Err(Status::failed_precondition(format!(
-            "the agent of {node} is too old to restore in one step: upgrade it"
-        ))),
-        None => Ok(()),
-    }
-}
+use crate::{api::Api, cluster::Requester, status::invalid_id};
 
 /// Whether the volume is replaced by a revert, which needs its one owner.
 fn has_owner(state: &ClusterState, name: &VolumeName) -> bool {
@@ -66,7 +40,6 @@ pub(super) async fn restore(
         return Err(Status::invalid_argument("the first message must list the items"));
     };
     let state = api.cluster.read();
-    require_support(&state)?;
     let stack = StackName::new(header.stack).map_err(invalid_id)?;
     let mut plan = RestorePlan { token: header.token, stack: Some(stack), ..RestorePlan::default() };
     let mut destinations = Vec::new();
@@ -150,7 +123,6 @@ pub(in crate::api) async fn roll_back(
     earlier: &wire::EarlierStack,
     revision: Command,
 ) -> Result<Version, Status> {
-    all_know(&api.cluster.read(), RESTORES, "cannot roll back code and data in one step")?;
     let snapshots = revision_data::find(api, earlier).await?.snapshots;
     let plan = RestorePlan {
         token: rand::random(),

@@ -2,10 +2,7 @@
 
 use std::{collections::BTreeSet, path::PathBuf};
 
-use roster_controller_core::{
-    protocol::RESTORES,
-    state::{ClusterState, History},
-};
+use roster_controller_core::state::{ClusterState, History};
 use roster_controller_planner::Revert;
 use roster_model::{
     collect::CollectBTree,
@@ -36,10 +33,8 @@ pub(super) async fn find(api: &Api, earlier: &wire::EarlierStack) -> Result<wire
     let revision = history.and_then(|history| history.revisions.iter().find(|revision| revision.number == number));
     let began = revision.map(|revision| revision.at).unwrap_or_default();
     let mut response = wire::RevisionSnapshotsResponse { revision: number, ..Default::default() };
-    if state.controllers_support(RESTORES) {
-        response.current_revision =
-            Some(history.and_then(|history| history.running_revision()).map_or(0, |current| current.number));
-    }
+    response.current_revision =
+        Some(history.and_then(|history| history.running_revision()).map_or(0, |current| current.number));
     let volumes = volumes_with_data(&state, &stack);
     let mut covered: BTreeSet<&VolumeName> = BTreeSet::new();
     let mut lost_sources: BTreeSet<PathBuf> = BTreeSet::new();

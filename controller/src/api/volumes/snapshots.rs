@@ -5,12 +5,9 @@ use std::{
     time::Duration,
 };
 
-use roster_controller_core::{
-    protocol::SNAPSHOTS,
-    state::{
-        ClusterState, CopyReason,
-        command::{Command, CommandError},
-    },
+use roster_controller_core::state::{
+    ClusterState, CopyReason,
+    command::{Command, CommandError},
 };
 use roster_model::{
     collect::CollectBTree,
@@ -21,7 +18,7 @@ use roster_proto::wire;
 use tonic::Status;
 
 use crate::{
-    api::{Api, version_gate::all_know},
+    api::Api,
     leader::snapshots::SnapshotRequest,
     status::{invalid_id, refused},
 };
@@ -30,7 +27,6 @@ const MAX_LABEL: usize = 40;
 
 pub(super) async fn take(api: &Api, request: wire::SnapshotRequest) -> Result<wire::SnapshotResponse, Status> {
     let state = api.cluster.read();
-    all_know(&state, SNAPSHOTS, "cannot take snapshots")?;
     if request.label.as_deref().is_some_and(|label| !is_label(label)) {
         return Err(Status::invalid_argument(format!(
             "a snapshot's name has up to {MAX_LABEL} letters, digits, '-', '_' or '.', and not only digits"

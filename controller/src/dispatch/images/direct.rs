@@ -6,7 +6,7 @@ use std::{
 };
 
 use roster_controller_core::state::ClusterState;
-use roster_model::{collect::CollectBTree, feature::Feature, id::NodeId};
+use roster_model::{collect::CollectBTree, id::NodeId};
 use roster_proto::wire::{self, image_answer, request::Request};
 use tokio::sync::OwnedMutexGuard;
 
@@ -68,9 +68,7 @@ impl Search {
                 SearchScope::All => return turn,
             };
             look = if look == SearchScope::Known { SearchScope::Likely } else { SearchScope::All };
-            let state = self.dispatcher.cluster.read();
-            let able = found.into_iter().filter(|node| state.node_knows(node, Feature::DirectImages));
-            able.filter(|node| !refused.contains(node)).for_each(|node| place.sources.add(node));
+            found.into_iter().filter(|node| !refused.contains(node)).for_each(|node| place.sources.add(node));
         }
     }
 

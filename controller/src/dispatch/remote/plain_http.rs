@@ -11,7 +11,6 @@ pub(super) fn add_routes(state: &ClusterState, routing: &mut HttpRouting) {
     for service in routing.services.values_mut() {
         let moved = service.routes.iter().filter(has_moved);
         let plain = Vec::from_iter(moved.map(|route| Route { https: false, certificate: None, ..route.clone() }));
-        // A proxy of release 0.6.0 uses only a path's last route, which must remain the `https` one.
         service.routes.splice(..0, plain);
     }
 }

@@ -9,7 +9,6 @@ use roster_controller_core::state::ClusterState;
 use roster_model::{
     assignment::PublishedPort,
     cause::Cause,
-    feature::Feature,
     id::{NodeId, ServiceId, TaskId},
     remote::{Replacement, Replacements},
     spec::MAX_DRAIN_TIME,
@@ -85,7 +84,6 @@ fn keeps_serving(state: &ClusterState, task: &Task) -> bool {
         && task.is_stopped_for_replacement()
         && state.is_up(task)
         && !matches!(task.status.cause, Some(Cause::Stopping { .. }))
-        && task.node.as_ref().is_some_and(|node| state.node_knows(node, Feature::LateWithdrawal))
 }
 
 fn stop_time(state: &ClusterState, task: &Task) -> Duration {
@@ -111,7 +109,7 @@ mod tests {
         cause::StopReason,
         id::Slot,
         listeners::Listeners,
-        node::{NodeDescription, NodeState},
+        node::NodeState,
         spec::ServiceSpec,
         task::{TaskState, TaskStatus},
     };
@@ -179,9 +177,6 @@ mod tests {
             Interruptions::default().updated(&world.state, [&service_id("web")].into()).serving().count()
         };
         assert_eq!(serving(&updating(2)), 0);
-        let mut older = updating(1);
-        older.apply(Command::RegisterNode { node: node_id("a"), description: NodeDescription::default().into() });
-        assert_eq!(serving(&older), 0, "an older agent stops it at once");
         let mut world = updating(1);
         assert_eq!(serving(&world), 1);
         let task = newest(&world);

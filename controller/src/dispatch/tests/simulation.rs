@@ -12,7 +12,7 @@ use roster_model::{
     time::Timestamp,
 };
 use roster_proto::{
-    AGENT_PROTOCOLS,
+    AGENT_PROTOCOL,
     wire::{
         self, agent_message, controller_message::Message, dispatch_client::DispatchClient,
         dispatch_server::DispatchServer,
@@ -154,7 +154,8 @@ async fn run_agent(node: &'static str, dispatchers: Vec<Dispatcher>, lease: watc
 
 async fn connect(node: &str, dispatcher: Dispatcher) -> Connection {
     let mut client = DispatchClient::new(DispatchServer::new(dispatcher));
-    let (description, protocol) = (Some(NodeDescription::default().into()), *AGENT_PROTOCOLS.end());
+    let description = NodeDescription { agent_version: env!("CARGO_PKG_VERSION").to_owned(), ..Default::default() };
+    let (description, protocol) = (Some(description.into()), AGENT_PROTOCOL);
     let hello = wire::Hello { node: node.to_owned(), description, protocol, ..Default::default() };
     loop {
         let (outbox, messages) = mpsc::unbounded_channel();

@@ -11,7 +11,6 @@ use roster_controller_core::state::{ClusterState, Service};
 use roster_controller_planner::Clock;
 use roster_model::{
     cause::Cause,
-    feature::Feature,
     id::{NodeId, ServiceId},
     spec::{Autoscale, MILLI, Measure, MetricRef},
     task::{Desired, Task},
@@ -21,7 +20,6 @@ use tokio::time::Instant;
 
 use crate::leader::usage::{Traffic, UsageSample, UsageStore, WindowUsage};
 
-const OLD_AGENT: &str = "its node's agent is too old to report this metric: upgrade it";
 /// The largest value whose thousandths still fit in a [`Load`].
 const MAX_METRIC: f64 = 1e15;
 /// Replicas read a shared queue at different times, so their values differ by up to this fraction.
@@ -70,8 +68,7 @@ impl<'a> Sampler<'a> {
             return Proxied::default();
         }
         let state = self.state;
-        let nodes =
-            state.nodes.keys().filter(|node| state.node_is_ready(node) && state.node_knows(node, Feature::Proxy));
+        let nodes = state.nodes.keys().filter(|node| state.node_is_ready(node));
         let (traffic, missing) = self.usage.traffic(&service.id, nodes, self.now);
         Proxied { traffic, missing }
     }
@@ -94,9 +91,6 @@ impl<'a> Sampler<'a> {
             self.state.tasks_of(service).filter(|task| task.desired == Desired::Run && !task.status.state.is_terminal())
         {
             let Some(node) = &task.node else { continue };
-            if !self.state.node_knows(node, Feature::Metrics) {
-                return Err(format!("{} on {node}: {OLD_AGENT}", task.name()));
-            }
             let has_started = task.status.has_come_up() || task.status.impairment.is_some();
             match self.usage.metric(node, &task.id, name, self.now).filter(|_| has_started) {
                 Some(Outcome::Value(value)) => {
@@ -157,17 +151,12 @@ impl<'a> Sampler<'a> {
 
     fn built_in_load(&self, service: &Service, autoscale: &Autoscale, proxied: &Proxied) -> Measurement {
         let Self { state, now, .. } = *self;
-        let feature = if autoscale.measure == Measure::Concurrency { Feature::Metrics } else { Feature::Autoscale };
         let (mut load, mut from_hosts, mut problem) = (Load::default(), 0u64, None);
         let mut replica_loads = Vec::new();
         let monitor = service.update_policy().monitor;
         for task in state.tasks_of(&service.id).filter(|task| self.counts_toward_load(task, monitor)) {
             let Some(node) = &task.node else { continue };
-            let sample = match state.node_knows(node, feature) {
-                true => self.usage.task_usage(node, &task.id, now),
-                false => UsageSample::Missing(OLD_AGENT.to_owned()),
-            };
-            match sample {
+            match self.usage.task_usage(node, &task.id, now) {
                 UsageSample::Measured(usage) => {
                     let task_load = replica_load(service, autoscale.measure, usage);
                     replica_loads.push(task_load);

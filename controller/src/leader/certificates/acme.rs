@@ -6,10 +6,7 @@ use instant_acme::{
     Account, ChallengeStatus, ChallengeType, Identifier, Key, NewOrder, Order, OrderStatus, Problem, RetryPolicy,
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
-use roster_controller_core::{
-    protocol::CERTIFICATE_CHANGES,
-    state::{AcmeOrder, CertificateStep, FailureKind, acme_file, command::Command},
-};
+use roster_controller_core::state::{AcmeOrder, CertificateStep, FailureKind, acme_file, command::Command};
 use roster_model::{
     id::Version,
     node::NodeState,
@@ -127,12 +124,11 @@ impl Acme {
                 Err(_) => break OrderError::Timeout { retry_after: Duration::ZERO },
             }
         };
-        let can_store_rate_limits = self.cluster.read().controllers_support(CERTIFICATE_CHANGES);
         let (kind, retry_after) = match &error {
             OrderError::Unreachable(_) => (FailureKind::Unreachable, Duration::ZERO),
             OrderError::Validation(_) => (FailureKind::Validation, Duration::ZERO),
-            OrderError::RateLimited(limit) if can_store_rate_limits => (FailureKind::RateLimited, limit.retry_after),
-            OrderError::Timeout { retry_after } if can_store_rate_limits => (FailureKind::Other, *retry_after),
+            OrderError::RateLimited(limit) => (FailureKind::RateLimited, limit.retry_after),
+            OrderError::Timeout { retry_after } => (FailureKind::Other, *retry_after),
             _ => (FailureKind::Other, Duration::ZERO),
         };
         // The CA may have lost the account, or the trust store may get its root. A held lock means a new registration.

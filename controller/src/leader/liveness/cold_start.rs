@@ -3,7 +3,7 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use roster_controller_core::{protocol::COLD_START, state::command::Command};
+use roster_controller_core::state::command::Command;
 use roster_util::error::chain;
 use tokio::{
     sync::watch,
@@ -69,7 +69,7 @@ fn is_follower(cluster: &Cluster) -> bool {
 async fn extend_brake(cluster: &Cluster) -> bool {
     let state = cluster.read();
     let is_waiting = state.brake.is_some() || state.nodes.values().any(|node| node.is_shutting_down());
-    if !is_waiting || !state.controllers_support(COLD_START) {
+    if !is_waiting {
         return true;
     }
     let result = cluster.change(Command::AwaitNodes { nodes: Vec::new() }).await;

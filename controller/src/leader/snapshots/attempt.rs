@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use roster_controller_core::state::{ClusterState, CopyReason, SnapshotStep, VolumeCopy, command::CommandError};
 use roster_model::{
-    feature::Feature,
     id::{NodeId, Version, VolumeName},
     report::CopyRole,
 };
@@ -57,9 +56,6 @@ impl<'a> Attempt<'a> {
         let owner = state.owner_of(&group.name)?.0.clone();
         if !state.node_is_ready(&owner) {
             return Err(Failure::Permanent(format!("its node {owner} is unreachable")));
-        }
-        if !state.node_knows(&owner, Feature::Snapshots) {
-            return Err(Failure::Permanent(format!("the agent of {owner} is too old for snapshots; upgrade it")));
         }
         let mut sources = BTreeMap::new();
         for name in &group.volumes {

@@ -22,7 +22,6 @@ use roster_controller_core::state::ClusterState;
 use roster_model::{
     assignment::VolumeIdentity,
     collect::CollectBTree,
-    feature::Feature,
     id::{NodeId, StackName, Version, VolumeName},
     spec::SnapshotPolicy,
 };
@@ -170,8 +169,7 @@ impl Snapshots {
         }
         let _lock = self.await_lock(volumes).await;
         let by_node = group_by_node(&items)?;
-        let can_hold_freezes = by_node.keys().all(|node| state.node_knows(node, Feature::HeldFreezes));
-        let thaw = if can_hold_freezes && !duplicates.is_empty() { Thaw::AfterAllCopies } else { Thaw::AfterOwnCopy };
+        let thaw = if duplicates.is_empty() { Thaw::AfterOwnCopy } else { Thaw::AfterAllCopies };
         let connections =
             Vec::from_iter(by_node.into_iter().map(|(node, items)| self.connect_node(node, items, max_pause)));
         let mut sources = Sources::default();
@@ -326,8 +324,8 @@ impl Snapshots {
     ) -> Result<(Copies, Transfer), Failure> {
         let state = self.cluster.read();
         let mut result = self.open_transfer(&state, [node, node], items, send_request).await;
-        let is_usable = |other: &&NodeId| state.node_is_ready(other) && state.node_knows(other, Feature::Backups);
-        let others = state.snapshot_nodes(node).into_iter().filter(|other| *other != node).filter(is_usable);
+        let others =
+            state.snapshot_nodes(node).into_iter().filter(|other| *other != node && state.node_is_ready(other));
         for other in Vec::from_iter(others.take(MAX_OTHER_NODES)) {
             if result.is_err() {
                 // If this fails too, the first error is the one to report.

@@ -7,11 +7,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures::future::try_join_all;
-use roster_controller_core::{
-    protocol::STACK_SNAPSHOTS,
-    state::{ClusterState, SnapshotStep},
-};
-use roster_model::{collect::CollectBTree, feature::Feature};
+use roster_controller_core::state::SnapshotStep;
+use roster_model::collect::CollectBTree;
 use roster_proto::wire::{self, PauseStep};
 
 use super::{
@@ -25,22 +22,7 @@ use crate::leader::volume_transfer::{Failure, Transfer};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Thaw {
     AfterOwnCopy,
-    /// Needs [`Feature::HeldFreezes`].
     AfterAllCopies,
-}
-
-/// Fails if a daemon is too old to take these groups at one moment.
-pub(super) fn check_support(state: &ClusterState, groups: &[Group]) -> Result<(), Failure> {
-    if !state.controllers_support(STACK_SNAPSHOTS) {
-        return Err(Failure::Permanent("a controller needs an upgrade for that".to_owned()));
-    }
-    for group in groups {
-        let (node, _) = state.owner_of(&group.name)?;
-        if !state.node_knows(node, Feature::SimultaneousSnapshots) {
-            return Err(Failure::Permanent(format!("the agent of {node} needs an upgrade for that")));
-        }
-    }
-    Ok(())
 }
 
 /// With `may_reuse`, the last snapshot serves for a group that has not changed. Returns a response for each group.

@@ -4,7 +4,6 @@ use std::{cmp::Reverse, time::Duration};
 
 use roster_controller_core::state::{ClusterState, CopyReason, ProtectedVolume};
 use roster_model::{
-    feature::Feature,
     id::{NodeId, TaskId, VolumeName},
     time::Timestamp,
 };
@@ -113,7 +112,7 @@ pub(super) fn retry_delay(state: &ClusterState, name: &VolumeName) -> Duration {
 /// The nodes to try, best first: that of the last snapshot, which needs only the differences, and then the emptiest.
 pub(super) fn targets(state: &ClusterState, volume: &VolumeName, owner: &NodeId, reason: CopyReason) -> Vec<NodeId> {
     let mut nodes = state.snapshot_nodes(owner);
-    nodes.retain(|node| state.node_is_ready(node) && state.node_knows(node, Feature::Snapshots));
+    nodes.retain(|node| state.node_is_ready(node));
     // A local snapshot still undoes a bad change. The schedule is for a lost host, so there it counts as missed.
     if nodes.is_empty() && reason != CopyReason::Schedule {
         nodes.push(owner);

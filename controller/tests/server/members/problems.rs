@@ -56,7 +56,7 @@ async fn every_controller_lists_a_session_that_the_leader_refused() {
             }
         })
         .await;
-        assert!(refusal.contains("upgrade the agent"), "{refusal}");
+        assert!(refusal.contains("rctl cluster upgrade"), "{refusal}");
     }
     for member in members {
         member.stop().await;

@@ -2,7 +2,6 @@
 
 use roster_controller::config::Config;
 use roster_controller_core::protocol::PROTOCOLS;
-use roster_model::spec::{Hook, RestartCondition};
 use roster_proto::wire::{self, controller::Role};
 use tonic::Code;
 
@@ -53,9 +52,9 @@ async fn a_controller_of_a_release_too_far_away_is_refused_with_words() {
     let refused = strange.join(&founded.controller_token, false).await.expect_err("it speaks another protocol");
     assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
     let words = format!("speaks versions {} to {} of the controllers' protocol", ours + 1, ours + 2);
-    let own = format!("versions {} to {ours}:", PROTOCOLS.start());
+    let own = format!("version {ours}:");
     assert!(refused.message().contains(&words) && refused.message().contains(&own), "{refused}");
-    assert!(refused.message().contains("upgrade the older controllers first"), "{refused}");
+    assert!(refused.message().contains("upgrade the older controllers"), "{refused}");
     strange.until_it_waits().await;
     assert_eq!(c1.status().await.expect("status").controllers.len(), 1, "nobody was admitted");
 
@@ -79,18 +78,13 @@ async fn a_controller_of_a_release_too_far_away_is_refused_with_words() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_downgraded_below_what_the_state_needs_is_kept_out() {
+async fn a_downgraded_member_is_kept_out() {
     let ([c1, c2, c3], _) = three().await;
-    let mut jobs = stack("jobs", &[("migrate", 1)]);
-    for spec in jobs.services.values_mut() {
-        (spec.job, spec.restart.condition) = (true, RestartCondition::Never);
-    }
-    let request = wire::ApplyRequest { stack: Some(jobs.into()), ..Default::default() };
-    c1.control().apply(request).await.expect("applied");
+    c1.apply("before").await.expect("applied");
 
     let c3 = c3.stop().await;
     let address = c3.address.to_string();
-    let c3 = c3.start_at(&address, speaks(1, 3)).await;
+    let c3 = c3.start_at(&address, speaks(1, *PROTOCOLS.start())).await;
     c1.apply("after").await.expect("the others go on");
     c1.until("c3 to be unreachable", |status| of(status, "c3").is_some_and(|one| !one.reachable)).await;
     assert_eq!(of(&c1.status().await.expect("status"), "c3").map(|one| one.protocol), Some(*PROTOCOLS.end()));
@@ -105,73 +99,44 @@ async fn a_member_downgraded_below_what_the_state_needs_is_kept_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hooks_are_refused_beside_a_controller_that_would_drop_them() {
+async fn only_new_specs_are_refused_until_every_controller_is_upgraded() {
     let c1 = Member::start("c1").await;
-    let founded = c1.init().await.expect("founded");
-    let old = Member::start_with("c2", speaks(1, 4)).await;
-    old.join(&founded.controller_token, false).await.expect("joined");
-    c1.until("its version to be known", |status| of(status, "c2").is_some_and(|one| one.protocol == 4)).await;
+    c1.init().await.expect("founded");
+    c1.control().apply(apply_request("app:1", 1)).await.expect("applied");
+    c1.control().apply(apply_request("app:2", 1)).await.expect("applied");
+    let c1 = restart_with_protocol(c1, *PROTOCOLS.start()).await;
 
-    let mut shop = stack("shop", &[("web", 1)]);
-    for spec in shop.services.values_mut() {
-        spec.task.pre_stop = vec![Hook { command: vec!["flush".into()], ..Hook::default() }];
-    }
-    let request = wire::ApplyRequest { stack: Some(shop.into()), ..Default::default() };
-    let refused = c1.control().apply(request).await.expect_err("c2 is old");
-    assert!(refused.message().contains("which does not know hooks yet"), "{refused}");
-    for member in [c1, old] {
-        member.stop().await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_user_is_not_added_again_beside_a_controller_that_would_keep_the_old_certificate() {
-    let c1 = Member::start("c1").await;
-    let founded = c1.init().await.expect("founded");
-    let old = Member::start_with("c2", speaks(1, 7)).await;
-    old.join(&founded.controller_token, false).await.expect("joined");
-    c1.until("its version to be known", |status| of(status, "c2").is_some_and(|one| one.protocol == 7)).await;
-
-    let mut client = wire::cluster_client::ClusterClient::new(c1.channel.clone());
-    let signing_request = roster_tls::KeyAndRequest::generate("ann").expect("a key").request_der.into();
-    let add = wire::AddUserRequest {
-        name: "ann".to_owned(),
-        role: "viewer".to_owned(),
-        signing_request,
-        access_ends: None,
-        lifetime: 0,
-    };
-    client.add_user(add.clone()).await.expect("a new user is added");
-    let refused = client.add_user(add.clone()).await.expect_err("c2 is old");
-    assert!(
-        refused.message().contains("controller c2") && refused.message().contains("`rctl user rm ann`"),
-        "{refused}"
-    );
-    client.remove_user(wire::RemoveUserRequest { name: "ann".to_owned() }).await.expect("removed");
-    client.add_user(add).await.expect("added again");
-    for member in [c1, old] {
-        member.stop().await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn volumes_and_secrets_are_not_removed_beside_a_controller_that_lacks_them() {
-    let c1 = Member::start("c1").await;
-    let founded = c1.init().await.expect("founded");
-    let old = Member::start_with("c2", speaks(1, 2)).await;
-    old.join(&founded.controller_token, false).await.expect("joined");
-    c1.until("its version to be known", |status| of(status, "c2").is_some_and(|one| one.protocol == 2)).await;
-
-    let names = vec!["data".to_owned()];
-    let volumes = wire::RemoveVolumesRequest { names: names.clone(), force: true };
-    let secrets = wire::RemoveFilesRequest { kind: wire::FileKind::Secret.into(), names };
-    for refused in [
-        wire::volumes_client::VolumesClient::new(c1.channel.clone()).remove(volumes).await.expect_err("c2 is old"),
-        wire::files_client::FilesClient::new(c1.channel.clone()).remove(secrets).await.expect_err("c2 is old"),
+    for request in [
+        apply_request("app:3", 1),
+        wire::ApplyRequest { stack: Some(stack("new", &[("web", 1)]).into()), ..Default::default() },
     ] {
-        assert!(refused.message().contains("controller c2 runs release"), "{refused}");
+        let refused = c1.control().apply(request).await.expect_err("the spec is new");
+        assert_eq!(refused.code(), Code::FailedPrecondition);
+        assert!(refused.message().starts_with("controller c1 runs"), "{refused}");
+        assert!(refused.message().contains("`rctl cluster upgrade`"), "{refused}");
     }
-    for member in [c1, old] {
-        member.stop().await;
-    }
+    c1.control().apply(apply_request("app:2", 1)).await.expect("the file is unchanged");
+    c1.control().apply(apply_request("app:2", 3)).await.expect("only the replica count is new");
+    let earlier = Some(wire::EarlierStack { stack: "shop".to_owned(), revision: 1, ..Default::default() });
+    c1.control().apply(wire::ApplyRequest { earlier, ..Default::default() }).await.expect("rolled back");
+
+    let c1 = restart_with_protocol(c1, *PROTOCOLS.end()).await;
+    c1.control().apply(apply_request("app:3", 1)).await.expect("every controller is upgraded");
+    c1.stop().await;
+}
+
+fn apply_request(image: &str, replicas: u32) -> wire::ApplyRequest {
+    let mut stack = stack("shop", &[("web", replicas)]);
+    stack.services.values_mut().for_each(|spec| image.clone_into(&mut spec.task.image));
+    wire::ApplyRequest { stack: Some(stack.into()), ..Default::default() }
+}
+
+async fn restart_with_protocol(member: Member, protocol: u32) -> Member {
+    let stopped = member.stop().await;
+    let address = stopped.address.to_string();
+    let member = stopped.start_at(&address, speaks(1, protocol)).await;
+    let is_recorded =
+        |status: &wire::ClusterStatus| of(status, &member.name).is_some_and(|one| one.protocol == protocol);
+    member.until("its version to be recorded", is_recorded).await;
+    member
 }

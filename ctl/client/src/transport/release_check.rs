@@ -6,7 +6,7 @@
 use std::sync::atomic::Ordering;
 
 use roster_model::{
-    protocol::PROTOCOLS,
+    protocol::PROTOCOL,
     release::{Release, upgrade_first},
 };
 use roster_proto::wire::{self, cluster_client::ClusterClient, control_client::ControlClient};
@@ -16,11 +16,11 @@ use super::Transport;
 
 /// Whether the transport checks every call of this method. For `Apply` and `PutService`, the plan decides.
 pub(super) fn always_stores_spec(path: &str) -> bool {
-    matches!(path.strip_prefix("/roster.v1.Containers/"), Some("Run" | "Create" | "Update"))
+    matches!(path.strip_prefix("/roster.v1.Containers/"), Some("Run" | "Create"))
 }
 
 pub(crate) fn is_outdated(protocol: u32) -> bool {
-    protocol < *PROTOCOLS.end()
+    protocol < PROTOCOL
 }
 
 impl Transport {

@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use roster_model::{
     cause::{Cause, StopReason},
     event::Action,
-    feature::Feature,
     id::{NodeId, ServiceId, TaskId, Version},
     task::{Desired, Handling, Task, TaskState, TaskStatus},
     time::Timestamp,
@@ -133,8 +132,8 @@ impl Edit<'_> {
             return;
         }
         let mut next = Task::clone(task);
-        // The planner checked that addresses are free. An older agent gets none: its tasks stay on the host's bridge.
-        if self.state.node_knows(node, Feature::Networks) {
+        // The planner checked that addresses are free. The tasks of the first release's agents got none.
+        if self.state.agent_supports(node, "networks") {
             let Some(spec) = self.state.task_spec(task) else { return };
             let Ok(addresses) = self.state.addresses_for(&task.service, &task.slot, spec, id, None) else { return };
             next.addresses = addresses;

@@ -13,15 +13,17 @@ use roster_model::{
     collect::CollectBTree,
     event::Action,
     id::{ServiceId, StackName, Version},
-    protocol::PRE_START,
     spec::{Mode, ServiceSpec, StackSpec},
 };
 
 use super::Edit;
-use crate::state::{
-    MAX_REPLICAS, MAX_SERVICES, MAX_TOTAL_REPLICAS, Record, Rollout, Service,
-    command::{CommandError, ContainerChange, DataInventory},
-    ports::PortAllocator,
+use crate::{
+    protocol::PRE_START,
+    state::{
+        MAX_REPLICAS, MAX_SERVICES, MAX_TOTAL_REPLICAS, Record, Rollout, Service,
+        command::{CommandError, ContainerChange, DataInventory},
+        ports::PortAllocator,
+    },
 };
 
 /// A service that an apply has created or changed.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use proptest::{collection::vec, prelude::*};
 use roster_controller_core::{
-    protocol::{ANONYMOUS_VOLUMES, PROTOCOLS},
+    protocol::ANONYMOUS_VOLUMES,
     state::{
         ClusterState,
         command::{Change, Command},
@@ -168,6 +168,5 @@ fn last_nodes_are_stored_only_if_all_controllers_can() {
         }
         let (state, is_older) = (&simulation.world.state, protocol < ANONYMOUS_VOLUMES);
         assert_eq!(state.services[&service_id("db")].last_nodes.is_empty(), is_older);
-        assert_eq!(state.joinable_protocols(&PROTOCOLS).contains(&(ANONYMOUS_VOLUMES - 1)), is_older);
     }
 }

@@ -219,9 +219,10 @@ fn port(text: &str) -> Port {
 pub(super) fn description(options: &[&str]) -> NodeDescription {
     let mut capacity = Capacity { nano_cpus: 4_000_000_000, memory: 8 * GIB };
     let (mut runtimes, mut devices) = (Vec::new(), Vec::new());
-    let (mut labels, mut architecture) = (BTreeMap::new(), String::new());
+    let (mut labels, mut architecture, mut agent_version) = (BTreeMap::new(), String::new(), String::new());
     for option in options {
         match option.split_once('=').expect("KEY=VALUE") {
+            ("agent", value) => agent_version = value.to_owned(),
             ("arch", value) => architecture = value.to_owned(),
             ("cpus", value) => capacity.nano_cpus = cpus(value),
             ("memory", value) => capacity.memory = size(value),
@@ -234,7 +235,7 @@ pub(super) fn description(options: &[&str]) -> NodeDescription {
             (key, _) => panic!("no such option: {key}"),
         }
     }
-    NodeDescription { capacity, runtimes, devices, labels, architecture, ..NodeDescription::default() }
+    NodeDescription { capacity, runtimes, devices, labels, architecture, agent_version, ..NodeDescription::default() }
 }
 
 fn cpus(text: &str) -> u64 {

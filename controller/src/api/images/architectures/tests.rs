@@ -40,7 +40,7 @@ fn a_loaded_image_is_for_what_the_nodes_report() {
     assert_eq!(loaded(&[("amd", &["x86_64"]), ("arm", &["aarch64"])]), Some(set(&BOTH)));
     // An earlier release stored an archive on nodes of every architecture.
     assert_eq!(loaded(&[("amd", &["x86_64"]), ("arm", &["x86_64"])]), Some(set(&["x86_64"])));
-    // An older agent.
+    // The image states no architecture.
     assert_eq!(loaded(&[("amd", &["x86_64"]), ("arm", &[])]), Some(set(&BOTH)));
 }
 

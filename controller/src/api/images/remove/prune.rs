@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use roster_controller_core::{
-    protocol::PRUNE_EVENTS,
-    state::{ClusterState, command::Command},
-};
+use roster_controller_core::state::{ClusterState, command::Command};
 use roster_model::{collect::CollectBTree, id::NodeId, spec::sent_files};
 use roster_proto::wire;
 use roster_util::error::chain;
@@ -40,7 +37,7 @@ pub(in crate::api) async fn local_tags(
 /// A failure is only logged, because the images are gone and the caller must learn which.
 pub(in crate::api) async fn record(cluster: &Cluster, requester: Requester, pruned: &[wire::PrunedImages]) {
     let images: Vec<&wire::ImageInfo> = pruned.iter().flat_map(|node| &node.images).collect();
-    if images.is_empty() || !cluster.read().controllers_support(PRUNE_EVENTS) {
+    if images.is_empty() {
         return;
     }
     let count = images.iter().map(|image| &image.id).collect_set().len();

@@ -6,10 +6,9 @@ use std::{
     sync::Arc,
 };
 
-use roster_controller_core::{protocol::LOCAL_PINS, state::ClusterState};
+use roster_controller_core::state::ClusterState;
 use roster_model::{
     collect::CollectBTree,
-    feature::Feature,
     id::ServiceId,
     spec::{ServiceSpec, StackSpec},
 };
@@ -24,7 +23,6 @@ use crate::{
 pub(in crate::api) async fn pin(state: &ClusterState, broker: &Arc<Broker>, stack: &mut StackSpec) -> KnownImages {
     let images = stack.services.values().map(|spec| &spec.task.image);
     let seen = look_up(state, broker, images.filter(|image| !has_digest(image) && !is_id(image)).collect_set()).await;
-    let has_queried_all = able(state).iter().all(|node| state.node_knows(node, Feature::ImageIds));
     let mut known = KnownImages::default();
     for (name, spec) in &mut stack.services {
         let id = ServiceId::new(stack.name.clone(), name.clone());
@@ -33,7 +31,7 @@ pub(in crate::api) async fn pin(state: &ClusterState, broker: &Arc<Broker>, stac
             pin_service(spec, stored, seen, can_pin(state));
             // The response is about the tag, which may be another image than the pinned one on some nodes.
             let is_same_image = spec.local_pin().is_none_or(|(_, id)| seen.given && seen.ids.iter().eq([id]));
-            if has_queried_all && is_same_image {
+            if is_same_image {
                 known.0.insert(spec.task.image.clone(), seen.clone());
             }
         } else if stored.is_some_and(|stored| stored.local_pin().is_some() && stored.task.image == spec.task.image) {
@@ -68,16 +66,12 @@ pub(in crate::api) async fn renewed(
 }
 
 async fn look_up(state: &ClusterState, broker: &Arc<Broker>, tags: BTreeSet<&String>) -> BTreeMap<String, Seen> {
-    let mut nodes = able(state);
-    nodes.retain(|node| state.node_knows(node, Feature::ImageIds));
-    look(broker, nodes, &tags).await
+    look(broker, able(state), &tags).await
 }
 
 /// With several CPU architectures, a tag has one image for each, which a single ID cannot express.
 fn can_pin(state: &ClusterState) -> bool {
-    state.controllers_support(LOCAL_PINS)
-        && state.nodes.keys().all(|node| state.node_knows(node, Feature::ImageIds))
-        && !is_mixed(state)
+    !is_mixed(state)
 }
 
 fn pin_service(spec: &mut ServiceSpec, stored: Option<&ServiceSpec>, seen: &Seen, can_pin: bool) {

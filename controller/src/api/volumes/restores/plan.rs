@@ -20,7 +20,7 @@ use roster_project_files::identity;
 use roster_proto::wire::{self, restore_order::Step, volume_answer::Answer, volume_request::Request};
 use tonic::Status;
 
-use super::{has_owner, require_support};
+use super::has_owner;
 use crate::{
     api::{Api, volumes::on_nodes},
     stack_data,
@@ -30,7 +30,6 @@ use crate::{
 
 pub(in crate::api::volumes) async fn plan(api: &Api, mut plan: wire::RestorePlan) -> Result<wire::RestorePlan, Status> {
     let state = api.cluster.read();
-    require_support(&state)?;
     let stack = StackName::new(plan.stack.as_str()).map_err(invalid_id)?;
     let parse = |item: &wire::RestoreItem| Item::try_from(&item.data.clone().unwrap_or_default());
     let wanted = plan.items.iter().map(parse).collect::<Result<Vec<_>, _>>().map_err(invalid_id)?;

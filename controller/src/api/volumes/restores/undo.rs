@@ -13,7 +13,7 @@ use roster_proto::wire;
 use tonic::Status;
 
 use super::{
-    has_owner, require_support, status,
+    has_owner, status,
     submission::{Destination, Submission},
 };
 use crate::{
@@ -53,7 +53,6 @@ pub(in crate::api::volumes) async fn undo(
         }
         return Ok(status(api, &state, last));
     }
-    require_support(&state)?;
     let undo = Undo::new(&state, &stack, last)?;
     if request.dry_run {
         return Ok(status(api, &state, last));

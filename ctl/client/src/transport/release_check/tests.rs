@@ -16,8 +16,7 @@ use crate::{
     apply::{Apply, StackSource, Unattended},
 };
 
-const CURRENT: u32 = *PROTOCOLS.end();
-const PREVIOUS: u32 = CURRENT - 1;
+const PREVIOUS: u32 = PROTOCOL - 1;
 
 fn controller(name: &str, protocol: u32) -> wire::Controller {
     wire::Controller { name: name.to_owned(), release: "0.7.0".to_owned(), protocol, ..Default::default() }
@@ -83,7 +82,7 @@ async fn an_older_leader_gets_no_changed_file() {
 #[tokio::test]
 async fn other_applies_need_no_additional_call() {
     for (protocol, action, source) in [
-        (CURRENT, Action::Create, file()),
+        (PROTOCOL, Action::Create, file()),
         (PREVIOUS, Action::Unchanged, file()),
         // An update without changed fields only restarts replicas.
         (PREVIOUS, Action::Update, file()),
@@ -102,17 +101,18 @@ async fn an_older_leader_stops_containers_but_gets_no_new_ones() {
     for (method, status) in [
         ("Run", containers.run(wire::RunRequest::default()).await.unwrap_err()),
         ("Create", containers.create(wire::CreateContainerRequest::default()).await.unwrap_err()),
-        ("Update", containers.update(wire::UpdateContainerRequest::default()).await.unwrap_err()),
     ] {
         assert_eq!((status.code(), status.message()), (Code::FailedPrecondition, &*upgrade_first("h1", "0.7.0")));
         assert_eq!(leader.count_calls(method), 0);
     }
     containers.stop(wire::StopRequest::default()).await.unwrap();
+    // `rctl kill` needs this call.
+    containers.update(wire::UpdateContainerRequest::default()).await.unwrap();
 }
 
 #[tokio::test]
 async fn an_upgraded_cluster_is_asked_once() {
-    let leader = FakeLeader::start(CURRENT, Action::Unchanged).await;
+    let leader = FakeLeader::start(PROTOCOL, Action::Unchanged).await;
     for _ in 0..2 {
         Containers::new(leader.transport.clone()).run(wire::RunRequest::default()).await.unwrap();
     }
@@ -122,7 +122,7 @@ async fn an_upgraded_cluster_is_asked_once() {
 #[test]
 fn the_refusal_names_the_oldest_controller_or_the_standalone_one() {
     let current = env!("CARGO_PKG_VERSION");
-    let mixed = [controller("h1", CURRENT), controller("h2", PREVIOUS)];
+    let mixed = [controller("h1", PROTOCOL), controller("h2", PREVIOUS)];
     assert_eq!(refusal(&mixed, current), Some(upgrade_first("h2", "0.7.0")));
     assert_eq!(refusal(&[], "0.6.0"), Some(upgrade_first("at this endpoint", "0.6.0")));
     assert_eq!(refusal(&[], current), None);
