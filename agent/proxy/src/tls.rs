@@ -106,7 +106,7 @@ impl ResolvesServerCert for Resolver {
 
 /// Browsers show its subject. It is valid from 1975 to 4096, so the host's clock does not matter.
 fn self_signed(provider: &CryptoProvider) -> CertifiedKey {
-    let key = KeyPair::generate().expect("aws-lc generates ECDSA keys");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("aws-lc generates ECDSA keys");
     let mut parameters = CertificateParams::new(["roster.invalid".to_owned()]).expect("the name is valid");
     parameters.distinguished_name.push(DnType::CommonName, "Roster: this site has no certificate yet");
     let certificate = parameters.self_signed(&key).expect("the parameters are valid");

@@ -152,7 +152,10 @@ impl Acme {
         let (mut order, stored) = match stored.filter(|stored| stored.directory == directory) {
             Some(stored) => (account.order(stored.url.clone()).await?, stored),
             None => {
-                let key = self.seal(KeyPair::generate()?.serialize_pem().into_bytes()).await?;
+                // Handshakes with P-256 cost a fraction of those with the default, P-384.
+                let key = self
+                    .seal(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem().into_bytes())
+                    .await?;
                 let order = account.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])).await?;
                 let (directory, url) = (directory.to_owned(), order.url().to_owned());
                 let stored = AcmeOrder { directory, url, key, challenge: None };

@@ -80,7 +80,7 @@ fn a_certificate_says_who_and_how_long() {
 fn a_request_decides_nothing_but_its_key() {
     use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
     let authority = authority();
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let mut params = CertificateParams::new(vec!["controller.roster".to_owned()]).expect("params");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let request = params.serialize_request(&key).expect("a request");
