@@ -29,7 +29,10 @@ use netlink_packet_route::{
     neighbour::{NeighbourFlags, NeighbourState},
     route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteType},
 };
-use nix::errno::Errno;
+use nix::{
+    errno::Errno,
+    sys::socket::{setsockopt, sockopt::RcvBufForce},
+};
 use rtnetlink::{
     Error, Handle, LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, NeighbourMessageBuilder,
     RouteMessageBuilder, proto::NetlinkProtoError, sys::AsyncSocket,
@@ -50,6 +53,10 @@ pub(super) const LOOPBACK_INDEX: u32 = 1;
 /// The link group (ip-link(8)) of interfaces about to be deleted. Any other interface in it has been marked for
 /// deletion too.
 const DELETION_GROUP: u32 = 0x726f_7374;
+
+/// The limit for unread replies, in bytes. The kernel drops those beyond it, and their requests then wait for ever. The
+/// default is exceeded when a hundred containers start at once.
+const RECEIVE_BUFFER: usize = 32 << 20;
 
 /// How often, and at what interval, to check for a change that the kernel completes in a background task.
 const BACKGROUND_CHECKS: u32 = 10_000;
@@ -95,7 +102,9 @@ impl Netlink {
     /// Must be called within a tokio runtime, which then drives the socket until the last clone is dropped.
     pub(super) fn open() -> io::Result<Self> {
         let (connection, handle, _) = rtnetlink::new_connection()?;
-        let number = connection.socket_ref().socket_ref().bind_auto()?.port_number();
+        let socket = connection.socket_ref().socket_ref();
+        setsockopt(socket, RcvBufForce, &RECEIVE_BUFFER)?;
+        let number = socket.bind_auto()?.port_number();
         tokio::spawn(connection);
         Ok(Self(handle, Arc::default(), number))
     }
