@@ -69,31 +69,16 @@ const X32: [u32; 36] = [
 const ARM: [(&str, u32); 4] =
     [("sync_file_range2", 341), ("breakpoint", 0xf_0001), ("cacheflush", 0xf_0002), ("set_tls", 0xf_0005)];
 
-/// Other syscalls that the `syscalls` crate lacks: newer ones, and two that it names differently from the kernel.
+/// The native syscalls that the `syscalls` crate names differently from the kernel.
 pub(super) const UNLISTED: &[(&str, u32)] = &[
-    #[cfg(target_arch = "x86_64")]
-    ("uretprobe", 335),
     #[cfg(target_arch = "aarch64")]
     ("newfstatat", 79),
-    #[cfg(target_arch = "aarch64")]
-    ("sync_file_range", 84),
-    ("mseal", 462),
-    ("setxattrat", 463),
-    ("getxattrat", 464),
-    ("listxattrat", 465),
-    ("removexattrat", 466),
-    ("open_tree_attr", 467),
-    ("file_getattr", 468),
-    ("file_setattr", 469),
 ];
-/// From this number on, syscalls have the same number on all architectures.
-const COMMON: u32 = 424;
 
 impl Abi {
     /// The syscall's number, without the x32 bit.
     pub(super) fn number(&self, name: &str) -> Option<u32> {
-        let newer = || UNLISTED.iter().find(|(unlisted, number)| *unlisted == name && *number >= COMMON);
-        (self.find)(name).or_else(|| newer().map(|(_, number)| *number))
+        (self.find)(name)
     }
 }
 
