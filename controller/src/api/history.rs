@@ -18,8 +18,17 @@ use super::Reply;
 use crate::{cluster::Cluster, status::invalid_id};
 
 /// The history record for an apply.
-pub(super) fn record(stack: &StackSpec, by: String, again: Option<u32>) -> Result<Record, Status> {
-    Record::new(stack, by, again).map_err(unreadable)
+pub(super) fn record(
+    state: &ClusterState,
+    stack: &StackSpec,
+    by: String,
+    again: Option<u32>,
+) -> Result<Record, Status> {
+    let mut record = Record::new(stack, by, again).map_err(unreadable)?;
+    if let Some(last) = state.history.get(&stack.name).and_then(|history| history.revisions.last()) {
+        record.reuse_encoding_of(&last.record);
+    }
+    Ok(record)
 }
 
 fn unreadable(error: io::Error) -> Status {

@@ -33,7 +33,7 @@ pub(super) async fn put(api: &Api, request: Request<wire::PutServiceRequest>) ->
     }
     let mut stack = stored_form::of_stack(&state, validated(stack)?);
     certificates::check_stack(&api.vault, &state, &stack).await?;
-    let record = Some(history::record(&stack, by, None)?);
+    let record = Some(history::record(&state, &stack, by, None)?);
     // Applying the others would start those that are stopped, and give them secrets that were replaced meanwhile.
     stack.services.retain(|name, _| *name == id.name);
     let mut found = Box::new(api.findings(&state, &stack, Default::default(), true).await);

@@ -89,6 +89,15 @@ impl Record {
         message_pack::write(&mut bytes, &stack).map_err(io::Error::other)?;
         Ok(Self { by, again, spec: zstd::encode_all(&*bytes, ZSTD_LEVEL)?.into() })
     }
+
+    /// Takes the bytes of `last` if it has the same stack. The state machine compares records by their bytes, which
+    /// depend on the release of zstd that has compressed them.
+    pub fn reuse_encoding_of(&mut self, last: &Self) {
+        // A last revision that cannot be read must not prevent the next one.
+        if self.spec != last.spec && matches!((self.stack(), last.stack()), (Ok(own), Ok(other)) if own == other) {
+            self.spec = last.spec.clone();
+        }
+    }
 }
 
 impl History {
