@@ -74,7 +74,7 @@ impl VolumeMoves {
         self.progress.lock().get(&id).cloned().unwrap_or_default()
     }
 
-    /// Lets the move ignore the disruption budgets.  
+    /// Lets the move ignore the disruption budgets.
     pub async fn force(&self, id: Version) -> Result<(), ChangeError> {
         self.cluster.change(Command::AdvanceMove { id, step: MoveStep::Force }).await.map(drop)
     }
@@ -264,9 +264,11 @@ impl VolumeMoves {
     /// Whether the replicas must keep running for now. Records the reason.
     fn must_wait(&self, state: &ClusterState, volume_move: &VolumeMove) -> Result<bool, Failure> {
         let group = validated_group(state, volume_move)?;
+        // `volume_move` is the record from the start of this attempt, which a user may have forced since.
+        let is_forced = state.volume_moves.get(&volume_move.id).is_some_and(|current| current.is_forced);
         let (reason, is_blocked) = if let Some(task) = group.awaited_task() {
             (Some(format!("{} must exit first; `rctl stop {}` stops it", task.name(), task.service)), false)
-        } else if volume_move.is_forced {
+        } else if is_forced {
             (None, false)
         } else if let Some(budget) = group.waits_for(&self.cluster.clock(state)) {
             (Some(format!("its replicas keep running, because the move needs {budget}")), true)
