@@ -219,7 +219,7 @@ impl Key {
 
 /// Gives every block that looks like a header a valid checksum.
 fn sealed(mut bytes: Vec<u8>) -> Vec<u8> {
-    for block in bytes.chunks_exact_mut(BLOCK).filter(|block| block[MAGIC] == *b"ustar") {
+    for block in bytes.as_chunks_mut::<BLOCK>().0.iter_mut().filter(|block| block[MAGIC] == *b"ustar") {
         block[CHECKSUM].fill(b' ');
         let sum: u32 = block.iter().map(|byte| u32::from(*byte)).sum();
         block[CHECKSUM].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
