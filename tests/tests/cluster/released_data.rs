@@ -1,7 +1,7 @@
 //! The current daemons start on the data that a release left on a host, as after an upgrade and a reboot, and run its
 //! stacks. `tests/released/make` defines what that data contains.
 
-use std::{fs, process::Command};
+use std::{fs, process::Command, thread};
 
 use roster_tests::{
     cluster::{Cluster, repository},
@@ -15,25 +15,32 @@ use crate::records;
 /// The releases before e9b911cf, which added routes, metrics, creators, and the snapshots and backups of stacks.
 const BEFORE_ROUTES: [&str; 6] = ["fbd0efa", "89596bf", "5a6555b", "d792608", "ec0fe43", "f296b78"];
 
-/// One host, with its daemons not yet started, for each release that stored volumes, networks, secrets, history, jobs
-/// and built images.
-fn hosts() -> impl Iterator<Item = (String, Cluster)> {
+/// Runs the test on one host for each release that stored volumes, networks, secrets, history, jobs and built images.
+/// The daemons are not started yet.
+fn on_host_of_each_release(test: fn(&str, Cluster)) {
     let later = |file| records::of_each_release(file).into_iter().filter(|(release, _)| release != "fbd0efa");
     let archives: Vec<_> = later("controller.tar.gz").zip(later("agent.tar.gz")).collect();
     assert!(!archives.is_empty(), "no such release is recorded");
-    archives.into_iter().map(|((release, controller), (_, agent))| {
-        eprintln!("the data of {release}");
-        let cluster = Cluster::empty();
-        fs::write(cluster.path("controller.tar.gz"), controller).expect("ours");
-        fs::write(cluster.path("agent.tar.gz"), agent).expect("ours");
-        // The recorded data has the links to busybox, but not the binary.
-        let unpack = r#"tar -xzf controller.tar.gz && mkdir agent
-            tar -xzf agent.tar.gz -C agent --numeric-owner --xattrs --xattrs-include='*'
-            cp "$(command -v busybox)" agent/images/layers/*/bin"#;
-        let unpacked = run(Command::new("sh").args(["-ec", unpack]).current_dir(cluster.path("")));
-        unpacked.unwrap_or_else(|error| panic!("{error}"));
-        (release, cluster)
-    })
+    // The hosts mostly wait, so they run at the same time. A failure names the release as that of its thread.
+    thread::scope(|scope| {
+        for ((release, controller), (_, agent)) in &archives {
+            let thread = thread::Builder::new().name(format!("the data of {release}"));
+            thread.spawn_scoped(scope, move || test(release, unpack_host(controller, agent))).expect("a thread");
+        }
+    });
+}
+
+fn unpack_host(controller: &[u8], agent: &[u8]) -> Cluster {
+    let cluster = Cluster::empty();
+    fs::write(cluster.path("controller.tar.gz"), controller).expect("ours");
+    fs::write(cluster.path("agent.tar.gz"), agent).expect("ours");
+    // The recorded data has the links to busybox, but not the binary.
+    let unpack = r#"tar -xzf controller.tar.gz && mkdir agent
+        tar -xzf agent.tar.gz -C agent --numeric-owner --xattrs --xattrs-include='*'
+        cp "$(command -v busybox)" agent/images/layers/*/bin"#;
+    let unpacked = run(Command::new("sh").args(["-ec", unpack]).current_dir(cluster.path("")));
+    unpacked.unwrap_or_else(|error| panic!("{error}"));
+    cluster
 }
 
 fn sh(cluster: &Cluster, service: &str, script: &str) -> String {
@@ -251,22 +258,22 @@ fn runs_the_store(release: &str, mut cluster: Cluster) {
 #[test]
 #[ignore = "needs root"]
 fn a_released_host_runs_its_stacks_with_their_data() {
-    for (release, mut cluster) in hosts() {
+    on_host_of_each_release(|release, mut cluster| {
         cluster.start_controller();
-        runs_the_store(&release, cluster);
-    }
+        runs_the_store(release, cluster);
+    });
 }
 
 #[test]
 #[ignore = "needs root"]
 fn a_released_backup_is_restored_with_its_secrets() {
-    for (release, mut cluster) in hosts() {
+    on_host_of_each_release(|release, mut cluster| {
         fs::remove_dir_all(cluster.path("controller")).expect("ours");
         cluster.start_controller();
         let backup = cluster.path("backup");
         cluster.ok(&["cluster", "restore", "--advertise", "127.0.0.1:7640", &backup.to_string_lossy()]);
-        runs_the_store(&release, cluster);
-    }
+        runs_the_store(release, cluster);
+    });
 }
 
 #[test]
