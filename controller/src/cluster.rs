@@ -176,6 +176,6 @@ fn restrict_during_upgrade(state: &ClusterState, entry: &mut Entry) -> Result<()
             release: oldest.release.clone(),
         });
     }
-    entry.protocol = oldest.protocol;
+    entry.protocol = state.common_protocol();
     Ok(())
 }

@@ -119,8 +119,7 @@ impl Keys {
         Ok(())
     }
 
-    /// Whether the other hosts have received the next key, or may have: a controller of an earlier release does not
-    /// report that.
+    /// Whether the other hosts have received the next key.
     fn is_next_known(&self, remote_hosts: &RemoteHosts) -> bool {
         self.next.is_some() && remote_hosts.own.is_some() && remote_hosts.own_key != Some(self.current.public)
     }

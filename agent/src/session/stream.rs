@@ -209,7 +209,7 @@ impl<'a, S: Handlers> ActiveSession<'a, S> {
         Some(agent_message::Message::Applied(wire::Applied { version }))
     }
 
-    /// Whether an Applied report is due. A controller that has sent no remote state may be too old to understand it.
+    /// Whether an Applied report is due. None is due before the controller has sent a remote state.
     fn has_applied(&self) -> bool {
         // The sender lives as long as the agent.
         self.remote > Version(0) && self.applied.has_changed().unwrap_or(false)

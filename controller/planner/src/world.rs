@@ -5,14 +5,10 @@ use std::{
     time::Duration,
 };
 
-use roster_controller_core::{
-    protocol::PROTOCOL,
-    state::{
-        ClusterState, CopyReason, MoveOptions, MovePhase, MoveStep, NextStop, OneOff, Restore, RestoreStep,
-        SnapshotStep,
-        command::{Change, Command, DataInventory, Entry, Outcome},
-        preparation::{Preparation, PreparationFailure},
-    },
+use roster_controller_core::state::{
+    ClusterState, CopyReason, MoveOptions, MovePhase, MoveStep, NextStop, OneOff, Restore, RestoreStep, SnapshotStep,
+    command::{Change, Command, DataInventory, Entry, Outcome},
+    preparation::{Preparation, PreparationFailure},
 };
 use roster_model::{
     cause::Cause,
@@ -75,8 +71,7 @@ impl World {
 
     pub fn apply_at(&mut self, at: Timestamp, command: Command) -> Outcome {
         let version = Version(self.state.version.0 + 1);
-        let protocol = self.state.oldest_outdated_controller().map_or(PROTOCOL, |oldest| oldest.protocol);
-        let entry = Entry { protocol, ..Entry::new(at, command) };
+        let entry = Entry { protocol: self.state.common_protocol(), ..Entry::new(at, command) };
         let applied = self.state.apply(version, &entry);
         self.log.push((version, entry));
         self.events.extend(applied.events.into_iter().map(|event| event.message));

@@ -20,7 +20,7 @@ const MAX_NAMES: usize = 10_000;
 /// The nodes take a shorter reference for a name, even if it has only hexadecimal digits.
 const MIN_ID_PREFIX: usize = 12;
 
-/// The project to store with an apply.  
+/// The project to store with an apply.
 pub(super) fn checked_project(project: Option<String>) -> Result<Option<String>, Status> {
     if project.as_ref().is_some_and(|project| project.len() > MAX_PROJECT) {
         return Err(Status::invalid_argument(format!("field project: is longer than {MAX_PROJECT} bytes")));

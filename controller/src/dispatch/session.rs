@@ -296,7 +296,7 @@ async fn await_architecture_lookup(dispatcher: &Dispatcher, node: &NodeId) -> Re
 }
 
 /// Sends the node's assignment set, then a diff for every generation observed; also the cluster's controllers and CAs
-/// whenever they change. A slow agent skips generations.  
+/// whenever they change. A slow agent skips generations.
 async fn assign(dispatcher: &Dispatcher, session: &Session, routes: &RouteBatching) -> Result<(), Status> {
     await_architecture_lookup(dispatcher, &session.node).await?;
     let mut states = dispatcher.cluster.watch();

@@ -119,8 +119,8 @@ impl Authority {
         self.sign_with_logical_time(request, subject, lifetime, now, Some(now.into()))
     }
 
-    /// Like [`Authority::sign`], and sets [`crate::Certificate::logical_time`]. `None` is for a cluster with
-    /// controllers of earlier releases, which derive the issue time from a fixed backdating.
+    /// Like [`Authority::sign`], and sets [`crate::Certificate::logical_time`]. With `None`, the certificate
+    /// has the form of earlier releases, whose issue time follows from a fixed backdating.
     pub fn sign_with_logical_time(
         &self,
         request: &[u8],

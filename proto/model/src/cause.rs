@@ -520,7 +520,9 @@ impl fmt::Display for RejectReason {
             }
             RejectReason::NoRuntime { runtime } => write!(f, "has no runtime {runtime}"),
             RejectReason::NoDevice { device } => write!(f, "has no {device}"),
-            RejectReason::OldAgent { lacks } => write!(f, "runs an agent without {lacks}: run `rctl cluster upgrade`"),
+            RejectReason::OldAgent { lacks } => {
+                write!(f, "has an older agent, and this spec needs {lacks}: run `rctl cluster upgrade`")
+            }
             RejectReason::VolumeElsewhere { volume, nodes } => {
                 write!(f, "lacks the volume {volume}, which is on {}", some_names(nodes))
             }

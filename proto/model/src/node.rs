@@ -225,4 +225,8 @@ impl NodeDescription {
     pub fn agent_release(&self) -> Release {
         Release::of(&self.agent_version)
     }
+
+    pub fn has_outdated_agent(&self) -> bool {
+        self.agent_release() < Release::current()
+    }
 }

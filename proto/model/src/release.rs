@@ -39,7 +39,7 @@ const fn parse_number(digits: &str) -> u64 {
 pub fn upgrade_first(controller: &str, release: &str) -> String {
     format!(
         "controller {controller} runs {release}, and new specs are accepted only when all controllers run {}: run \
-         `rctl cluster upgrade`, then repeat this command",
+         `rctl cluster upgrade`, or install the package on every host, then repeat this command",
         env!("CARGO_PKG_VERSION"),
     )
 }

@@ -95,7 +95,12 @@ fn node_id(number: usize) -> NodeId {
 fn world(nodes: usize, tasks_per_node: usize) -> Result<(World, f64), String> {
     let mut world = World::default();
     let capacity = Capacity { nano_cpus: 8_000_000_000, memory: 16 << 30 };
-    let description = NodeDescription { hostname: "n".to_owned(), capacity, ..NodeDescription::default() };
+    let description = NodeDescription {
+        hostname: "n".to_owned(),
+        capacity,
+        agent_version: env!("CARGO_PKG_VERSION").to_owned(),
+        ..NodeDescription::default()
+    };
     world.apply(Command::RegisterNode { node: node_id(0), description: description.into() });
     let generation = world.state.nodes.get(&node_id(0)).map_or(Version(0), |node| node.generation);
     world.apply(Command::SettleNode { node: node_id(0), generation });

@@ -162,6 +162,13 @@ fn use_old_worker(cluster: &TestCluster) {
         assert!(is_alive(before), "the update has stopped {replica}");
         assert_eq!(current.ok(&["exec", replica, "sh", "-c", "echo $V"]), "1\n");
     }
+    // The waiting update does not keep the replica from starting again.
+    assert_replaces(&current, "ledger.1", |process| {
+        current.ok(&["stop", "pinned"]);
+        wait_for_exit("ledger.1", process);
+        current.ok(&["start", "--detach", "pinned"]);
+    });
+    assert_eq!(current.ok(&["exec", "ledger.1", "sh", "-c", "echo $V"]), "1\n");
 }
 
 /// `expected` has each failure of `cluster check` as CHECK HOST.

@@ -120,7 +120,9 @@ impl StoredData<'_> {
         }
         fs::write(self.checkout.join("compose.yaml"), text).unwrap();
         self.cluster.done(run(Command::new("git").args(["init", "--quiet"]).arg(self.checkout)));
-        apply_project(self.cluster, self.checkout);
+        // The worker is off, and could have files at these paths.
+        let file = self.checkout.join("compose.yaml");
+        self.cluster.ok(&["apply", "--timeout=60s", "--settle=1s", "--send-files", &file.to_string_lossy()]);
         self.run_script("p/notes", "printf work > /mount/work");
     }
 

@@ -128,10 +128,8 @@ impl ClusterState {
 
     /// Applies one change of a plan to this state without recording events, for planning.
     pub fn apply_change_silently(&mut self, at: Timestamp, change: &Change) {
-        let version = self.version;
-        let mut edit = Edit::new(self, version, at);
-        edit.silent = true;
-        edit.apply_change(change);
+        let (version, protocol) = (self.version, self.common_protocol());
+        Edit { silent: true, protocol, ..Edit::new(self, version, at) }.apply_change(change);
     }
 
     /// Makes the plans stale that the command may have invalidated: the planner's by `plan_base`, and users' by

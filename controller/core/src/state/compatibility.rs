@@ -25,6 +25,11 @@ impl ClusterState {
         outdated.min_by_key(|controller| controller.protocol)
     }
 
+    /// The [`Entry::protocol`] of the next entry.
+    pub fn common_protocol(&self) -> u32 {
+        self.oldest_outdated_controller().map_or(PROTOCOL, |oldest| oldest.protocol)
+    }
+
     /// Those of the `supported` protocol versions that a member or a joining controller may use. None is below that of
     /// the oldest member, because the state may have fields that an earlier release would drop.
     pub fn member_protocols(&self, supported: &RangeInclusive<u32>) -> RangeInclusive<u32> {

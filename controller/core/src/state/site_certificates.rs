@@ -152,8 +152,6 @@ pub enum CertificateStep {
     EndPlainHttp,
 }
 
-impl SiteCertificates {}
-
 impl Validity {
     pub fn lifetime(&self) -> Duration {
         self.not_after.since(self.not_before)

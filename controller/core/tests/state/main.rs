@@ -72,12 +72,13 @@ fn apply(state: &mut ClusterState, command: Command) -> Outcome {
     state.apply(version, &entry).outcome
 }
 
+fn current_agent() -> NodeDescription {
+    NodeDescription { agent_version: env!("CARGO_PKG_VERSION").to_owned(), ..NodeDescription::default() }
+}
+
 fn register() -> Command {
     let capacity = Capacity { nano_cpus: 4_000_000_000, memory: 1 << 30 };
-    Command::RegisterNode {
-        node: node(),
-        description: NodeDescription { capacity, ..NodeDescription::default() }.into(),
-    }
+    Command::RegisterNode { node: node(), description: NodeDescription { capacity, ..current_agent() }.into() }
 }
 
 fn settle(state: &ClusterState) -> Command {

@@ -37,7 +37,6 @@ fn put_on(spec: &NetworkSpec, services: &[(&str, ServiceSpec)]) -> Command {
 fn ready(claims: Vec<Claim>) -> ClusterState {
     let mut state = ClusterState::default();
     let Command::RegisterNode { node, mut description } = register() else { panic!("it registers a node") };
-    description.agent_version = env!("CARGO_PKG_VERSION").to_owned();
     description.claims = claims;
     apply(&mut state, Command::RegisterNode { node, description });
     let settled = settle(&state);
@@ -168,8 +167,6 @@ fn a_static_address_follows_its_replica_to_another_node() {
     let mut state = ready(vec![]);
     let other = NodeId::new("b").expect("a name");
     let Command::RegisterNode { description, .. } = register() else { panic!("it registers a node") };
-    let agent_version = env!("CARGO_PKG_VERSION").to_owned();
-    let description = NodeDescription { agent_version, ..*description }.into();
     apply(&mut state, put_on(&subnet("10.1.0.0/24"), &[("db", connected(web(1), Some("10.1.0.3")))]));
     plan_now(&mut state);
     report_all(&mut state, TaskState::Running);
@@ -280,14 +277,14 @@ fn an_ipv6_subnet_that_overlaps_a_host_route_is_refused() {
 }
 
 #[test]
-fn an_agent_without_networks_runs_only_services_on_the_plain_default_network() {
+fn an_entry_of_the_first_release_gives_its_agents_tasks_no_address() {
     let mut state = ClusterState::default();
-    apply(&mut state, register());
+    apply(&mut state, Command::RegisterNode { node: node(), description: NodeDescription::default().into() });
     let settled = settle(&state);
     apply(&mut state, settled);
-    let mut with_domain = connected(web(1), None);
-    with_domain.task.names.domainname = Some("example.org".to_owned());
-    apply(&mut state, put_on(&NetworkSpec::default(), &[("web", connected(web(1), None)), ("own", with_domain)]));
+    let put = put_on(&NetworkSpec::default(), &[("web", connected(web(1), None))]);
+    let entry = super::Entry { protocol: 0, ..super::Entry::new(super::Timestamp(3), put) };
+    state.apply(super::Version(state.version.0 + 1), &entry);
     plan_now(&mut state);
     let set = state.assignment_set(&node());
     let tasks: Vec<_> = set.tasks.values().map(|task| (task.service.clone(), task.addresses.len())).collect();

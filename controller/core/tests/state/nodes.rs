@@ -31,7 +31,7 @@ fn node_id(name: &str) -> NodeId {
 fn nodes(state: &mut ClusterState, count: usize) -> Vec<NodeId> {
     let names: Vec<NodeId> = (0..count).map(|n| node_id(&format!("n{n}"))).collect();
     for node in &names {
-        let mut description = NodeDescription::default();
+        let mut description = crate::current_agent();
         description.capacity.nano_cpus = 4_000_000_000;
         description.capacity.memory = 1 << 30;
         apply(state, Command::RegisterNode { node: node.clone(), description: description.into() });
@@ -115,7 +115,7 @@ fn a_ready_node_is_removed_only_if_drained_or_forced_and_its_tasks_are_orphaned(
 fn a_node_is_ready_once_it_has_settled_on_its_latest_assignment_set() {
     let mut state = ClusterState::default();
     let node = node_id("a");
-    let register = || Command::RegisterNode { node: node_id("a"), description: Box::default() };
+    let register = || Command::RegisterNode { node: node_id("a"), description: crate::current_agent().into() };
     apply(&mut state, register());
     assert!(!state.node_is_ready(&node) && state.nodes[&node].fenced, "a new node holds no lease");
     assert_eq!(settle(&mut state, &node), Outcome::Applied);
@@ -240,7 +240,7 @@ fn a_change_of_overlay_encryption_is_an_event() {
         let description = NodeDescription {
             tunnel: Some(Ipv4Addr::new(10, 0, 0, 1)),
             tunnel_key: key.map(|byte| TunnelKey([byte; 32])),
-            ..NodeDescription::default()
+            ..crate::current_agent()
         };
         apply(state, Command::RegisterNode { node: node_id(name), description: description.into() });
         last_event(state)
@@ -259,7 +259,7 @@ fn a_change_of_overlay_encryption_is_an_event() {
 fn disk_pressure_is_stored_only_if_all_controllers_support_it() {
     let (mut state, node) = (founded(), node_id("a"));
     let register = |pressure: Option<&str>| {
-        let description = NodeDescription { disk_pressure: pressure.map(str::to_owned), ..NodeDescription::default() };
+        let description = NodeDescription { disk_pressure: pressure.map(str::to_owned), ..crate::current_agent() };
         Command::RegisterNode { node: node.clone(), description: description.into() }
     };
     apply(&mut state, register(Some("no inodes")));

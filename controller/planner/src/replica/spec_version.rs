@@ -111,7 +111,9 @@ pub(super) fn fallback_version(state: &ClusterState, service: &Service, last: &T
 /// Whether the slot has run the version of its last task, and would simply restart with it if there were no update.
 pub(crate) fn can_keep_version(state: &ClusterState, service: &Service, last: &Task, clock: &Clock) -> bool {
     let was_shut_down = match last.desired {
-        Desired::Stop(StopReason::Requested | StopReason::Removed) => true,
+        // A stopped service starts with its latest spec, but that may have to wait for the upgrade of this node.
+        Desired::Stop(StopReason::Requested) => !is_on_outdated_node(state, last),
+        Desired::Stop(StopReason::Removed) => true,
         // A global replica gets this reason if its node is drained while it is down.
         Desired::Stop(StopReason::ScaledDown) => matches!(last.slot, Slot::Replica(_)),
         _ => false,
@@ -123,6 +125,11 @@ pub(crate) fn can_keep_version(state: &ClusterState, service: &Service, last: &T
         && state.tasks_in(&service.id, &last.slot).any(has_run)
         && can_still_start(state, service, last.spec_version)
         && is_live_or_restarts(state, service, last, clock)
+}
+
+fn is_on_outdated_node(state: &ClusterState, task: &Task) -> bool {
+    let node = task.node.as_ref().and_then(|node| state.nodes.get(node));
+    node.is_some_and(|node| node.description.has_outdated_agent())
 }
 
 fn is_live_or_restarts(state: &ClusterState, service: &Service, task: &Task, clock: &Clock) -> bool {

@@ -6,7 +6,6 @@ use roster_model::{
     architecture::runs_any,
     cause::RejectReason,
     node::{Availability, NodeState},
-    release::Release,
 };
 
 use super::{Host, Requirements};
@@ -83,7 +82,7 @@ pub(super) fn availability_rejection(host: &Host) -> Option<RejectReason> {
 }
 
 fn agent(host: &Host, requirements: &Requirements<'_>) -> Option<RejectReason> {
-    let is_too_old = requirements.needs_current_agent && host.node.description.agent_release() < Release::current();
+    let is_too_old = requirements.needs_current_agent && host.node.description.has_outdated_agent();
     is_too_old.then(|| RejectReason::OldAgent { lacks: format!("release {}", env!("CARGO_PKG_VERSION")) })
 }
 

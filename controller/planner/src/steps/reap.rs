@@ -117,7 +117,8 @@ fn retire_one_offs(builder: &mut PlanBuilder) {
             list.push((builder.clock.since_transition(last), service.id.clone()));
         }
     }
-    if kept.len() > ONE_OFFS_KEPT {
+    // The state machine ignores the change while it records a controller from before 0.5.0.
+    if kept.len() > ONE_OFFS_KEPT && builder.state.oldest_outdated_controller().is_none() {
         kept.sort_unstable();
         due.extend(kept.drain(ONE_OFFS_KEPT..));
     }

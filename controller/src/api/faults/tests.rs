@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use roster_controller_planner::world::{World, node_id};
-use roster_model::node::{Availability, Capacity, NodeDescription};
+use roster_model::node::{Availability, NodeDescription};
 
 use super::*;
 
@@ -20,8 +20,6 @@ fn world() -> World {
             },
         );
     }
-    let old = NodeDescription { hostname: "old".to_owned(), capacity: Capacity::default(), ..Default::default() };
-    world.apply(Command::RegisterNode { node: node_id("old"), description: old.into() });
     world
 }
 
@@ -58,7 +56,6 @@ fn invalid_faults_are_refused_with_a_reason() {
     let refused = |fault| plan(&world, fault, 30, false).expect_err("it cannot be");
     assert!(refused(cut("c", None)).starts_with("there is no node c"));
     assert_eq!(refused(cut("a", Some("a"))), "a cannot be cut off from itself");
-    assert!(refused(cut("old", None)).ends_with("runs an agent that does not know faults yet: upgrade it"));
     assert!(
         refused(Wanted::Slow(wire::SlowFault { node: "a".to_owned(), ..Default::default() })).contains("specify a")
     );
@@ -123,14 +120,14 @@ fn each_node_of_a_link_slows_the_tunnel_to_its_peers() {
         };
         assert_eq!(fault.what.agents().into_iter().map(peers).collect::<Vec<_>>(), [[0x0a00_0002_u32], [0x0a00_0001]]);
     }
-    for (other, reason) in [("a", "needs two nodes"), ("site=y", "site=y is neither"), ("old", "does not know links")] {
+    for (other, reason) in [("a", "needs two nodes"), ("site=y", "site=y is neither")] {
         let error = plan(&world, link("a", other), 30, false).unwrap_err();
         assert!(error.contains(reason), "{error}");
     }
 }
 
 #[test]
-fn a_renewal_has_no_event_and_a_link_excludes_old_controllers() {
+fn a_renewal_is_stored_without_an_event() {
     let mut world = world();
     let fault = plan(&world, link("a", "b"), 30, false).unwrap();
     world.apply(Command::BeginFault { fault: Box::new(fault.clone()) });

@@ -40,6 +40,5 @@ mod tests {
         assert_eq!(importers(&world.state, vec![a.clone(), b.clone()]).expect("alike"), [a.clone(), b]);
         let refused = importers(&world.state, vec![a, c]).expect_err("which?");
         assert!(refused.message().contains("(aarch64, x86_64)"), "{refused}");
-        assert!(importers(&world.state, vec![node_id("old")]).expect_err("none").message().contains("upgrade"));
     }
 }

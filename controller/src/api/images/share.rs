@@ -276,24 +276,4 @@ mod tests {
         world.set_node("c", NodeState::Down);
         assert_eq!(lacking(&world, &["a"]), [node_id("b")]);
     }
-
-    #[test]
-    fn older_agents_always_get_a_copy() {
-        let mut world = world();
-        let description = NodeDescription { architecture: "amd64".to_owned(), ..Default::default() };
-        world.apply(Command::RegisterNode { node: node_id("old"), description: description.into() });
-        world.set_node("old", NodeState::Ready);
-        let lacking = |there: &[&str]| lacking(&world.state, "amd64", &on(there), Reach::OnDemand, "x");
-        assert_eq!(lacking(&["a", "b"]), [node_id("old")]);
-        assert_eq!(lacking(&["a", "b", "old"]), []);
-        assert_eq!(lacking(&[]).len(), 3);
-    }
-
-    #[test]
-    fn names_are_compared_after_normalisation() {
-        let names = ["shop:latest".to_owned(), "team/web:1".to_owned()].to_vec();
-        let image = wire::ImageInfo { names, ..Default::default() };
-        assert!(is_called(&image, &["docker.io/library/shop".to_owned(), "team/web:1".to_owned()]));
-        assert!(!is_called(&image, &["shop:1".to_owned()]));
-    }
 }

@@ -2,7 +2,8 @@
 //! or volumes does. A test then sees only the requests that it has caused.
 
 use roster_proto::wire::{
-    self, answer_part::Part, controller_message::Message, dispatch_client::DispatchClient, request::Request,
+    self, answer_part::Part, container_request::Request::FindLogs, controller_message::Message,
+    dispatch_client::DispatchClient, request::Request,
 };
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming, transport::Channel};
@@ -29,10 +30,15 @@ pub(super) async fn answer(
             let parts = Vec::from_iter(parts.map(|part| wire::AnswerPart { part: Some(part) }));
             // The leader may have stopped, or may no longer wait for the response.
             _ = dispatch.answer(tokio_stream::iter(parts)).await;
-        } else if unanswered.send(received).is_err() {
+        } else if !is_ignored(&received) && unanswered.send(received).is_err() {
             return;
         }
     }
+}
+
+/// Mock agents route no traffic and measure nothing.
+fn is_ignored(received: &Result<wire::ControllerMessage, Status>) -> bool {
+    matches!(received, Ok(wire::ControllerMessage { message: Some(Message::Remote(_) | Message::Measure(_)) }))
 }
 
 fn respond(request: &wire::Request, images: Images) -> Option<Vec<Part>> {
@@ -40,7 +46,9 @@ fn respond(request: &wire::Request, images: Images) -> Option<Vec<Part>> {
         Request::ImageLook(_) if images == Images::None => Some(vec![Part::ImagesSeen(Default::default())]),
         Request::ImageCare(_) => Some(vec![Part::ImagesKept(Default::default())]),
         Request::Prepare(_) => Some(vec![Part::Preparation(Default::default())]),
-        Request::Volume(_) => Some(Vec::new()),
+        Request::Volume(_) | Request::Container(wire::ContainerRequest { request: Some(FindLogs(_)) }) => {
+            Some(Vec::new())
+        }
         _ => None,
     }
 }

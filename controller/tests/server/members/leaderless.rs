@@ -64,7 +64,11 @@ async fn read_logs_without_leader(led: bool) {
     let mut next =
         async || within("a message", session.message()).await.map(|output| output.and_then(|output| output.message));
     assert!(matches!(next().await, Ok(Some(Message::Welcome(_)))));
-    let Ok(Some(Message::Request(request))) = next().await else { panic!("it is asked at once") };
+    let Ok(Some(Message::Request(search))) = next().await else { panic!("it is asked at once") };
+    assert!(matches!(search.request, Some(Request::Container(_))), "{search:?}");
+    let no_past_logs = [wire::AnswerPart { part: Some(Part::RequestId(search.id)) }];
+    within("the answer", dispatch.answer(tokio_stream::iter(no_past_logs))).await.expect("taken");
+    let Ok(Some(Message::Request(request))) = next().await else { panic!("it is asked for the task's log") };
     assert!(matches!(request.request, Some(Request::Logs(_))), "{request:?}");
     say(agent_message::Message::Heartbeat(wire::Heartbeat { number: 7, ..Default::default() })).await;
     let promised = next().await.expect("an answer");

@@ -102,6 +102,7 @@ async fn a_downgraded_member_is_kept_out() {
 async fn only_new_specs_are_refused_until_every_controller_is_upgraded() {
     let c1 = Member::start("c1").await;
     c1.init().await.expect("founded");
+    let c1 = c1.until_leading().await;
     c1.control().apply(apply_request("app:1", 1)).await.expect("applied");
     c1.control().apply(apply_request("app:2", 1)).await.expect("applied");
     let c1 = restart_with_protocol(c1, *PROTOCOLS.start()).await;

@@ -55,7 +55,8 @@ proptest! {
         set_protocol(&mut world, *PROTOCOLS.start());
         register_old_node(&mut world);
         world.register(NODES[0], CAPACITY);
-        for (service, name) in SERVICES.into_iter().enumerate() {
+        // `assert_order_holds` describes only the first start of `late`, and not the repair of its replicas.
+        for (service, name) in SERVICES.into_iter().enumerate().filter(|(_, name)| *name != "late") {
             world.put(&[(name, spec(service, 2, 0, 1))], false);
         }
         for act in [Act::Plan, Act::SimulateAgents, Act::Plan, Act::SimulateAgents] {

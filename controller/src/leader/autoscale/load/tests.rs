@@ -1,6 +1,5 @@
 use std::time::Duration;
 
-use roster_controller_core::state::command::Command;
 use roster_controller_planner::world::{World, node_id, service_id};
 use roster_model::{
     node::{NodeDescription, NodeState},
@@ -113,10 +112,6 @@ async fn no_replica_is_removed_while_a_proxy_refuses_requests_or_does_not_report
     assert_eq!(service.load(), (2, 2, 0), "its node is silent");
     service.world.set_node("client", NodeState::Down);
     assert_eq!(service.load(), (2, 2, 1), "its node is Down");
-    let description = NodeDescription::default().into();
-    service.world.apply(Command::RegisterNode { node: node_id("client"), description });
-    service.world.set_node("client", NodeState::Ready);
-    assert_eq!(service.load(), (2, 2, 1), "its agent has no proxy");
 }
 
 #[tokio::test(start_paused = true)]

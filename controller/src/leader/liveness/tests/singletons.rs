@@ -249,7 +249,11 @@ impl Simulation {
         (here.session, here.knows, here.settled) = (Some(session), false, None);
         here.reported.clear();
         let node = here.id.clone();
-        let description = NodeDescription { capacity: CAPACITY, ..NodeDescription::default() };
+        let description = NodeDescription {
+            capacity: CAPACITY,
+            agent_version: env!("CARGO_PKG_VERSION").to_owned(),
+            ..NodeDescription::default()
+        };
         self.world.apply(Command::RegisterNode { node: node.clone(), description: description.into() });
         if let Some(leader) = &mut self.leader {
             leader.liveness.heard(&node);

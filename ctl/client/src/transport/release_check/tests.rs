@@ -1,6 +1,7 @@
 use std::{
     convert::Infallible,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use http::{Request, Response};
@@ -54,7 +55,8 @@ impl FakeLeader {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoints = vec![format!("http://{}", listener.local_addr().unwrap())];
         tokio::spawn(Server::builder().serve_with_incoming(service, TcpListenerStream::new(listener)));
-        let transport = crate::connected(&ConnectOptions { endpoints, ..ConnectOptions::default() }).await.unwrap();
+        let options = ConnectOptions { endpoints, request_timeout: Duration::from_secs(60), ..Default::default() };
+        let transport = crate::connected(&options).await.unwrap();
         Self { transport, methods }
     }
 
