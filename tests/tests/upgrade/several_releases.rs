@@ -44,7 +44,7 @@ fn after_several_releases_nothing_runs_twice_and_only_singletons_restart() {
     assert!(hosts.list_upgraded().is_empty() && !hosts.has_configuration());
 
     thread::scope(|scope| {
-        let upgrade = scope.spawn(|| upgrade_worker_last(&hosts));
+        let upgrade = scope.spawn(|| upgrade_controllers_only(&hosts));
         while !upgrade.is_finished() {
             let running = list_containers(cluster);
             let is_expected = running.is_superset(&replicas) && running.len() <= replicas.len() + 1;
@@ -52,7 +52,14 @@ fn after_several_releases_nothing_runs_twice_and_only_singletons_restart() {
             thread::sleep(SAMPLE_INTERVAL);
         }
     });
+
+    // rctl can upgrade a worker whose agent is refused, now that the controllers are current. Its check starts containers
+    // of its own, so from here on the history of the replicas shows whether one was started again.
+    let output = hosts.upgrade(&DESTINATIONS);
+    assert!(output.code == 0 && output.stderr.contains("h4: upgraded"), "{output:#?}");
+    wait_for_worker(&current, "to be active", |node| node["state"] == "Ready" && !is_under_maintenance(node));
     current.until_running(5);
+    assert_eq!(current.json(&["ps", "--all", "many", "-o", "json"]).len(), replicas.len());
     assert_eq!(list_replica_processes(&current), processes);
     assert_eq!(list_containers(cluster).len(), replicas.len() + 1);
 
@@ -61,7 +68,7 @@ fn after_several_releases_nothing_runs_twice_and_only_singletons_restart() {
     hosts.cluster.down();
 }
 
-fn upgrade_worker_last(hosts: &Hosts) {
+fn upgrade_controllers_only(hosts: &Hosts) {
     let current = CurrentRctl(&hosts.cluster);
     for name in CONTROLLERS {
         hosts.install_directly(name);
@@ -73,11 +80,6 @@ fn upgrade_worker_last(hosts: &Hosts) {
         assert!(is_under_maintenance(&worker), "{worker:#}");
         thread::sleep(OLD_AGENT_TIME / 10);
     }
-
-    // rctl can upgrade a worker whose agent is refused, now that the controllers are current.
-    let output = hosts.upgrade(&DESTINATIONS);
-    assert!(output.code == 0 && output.stderr.contains("h4: upgraded"), "{output:#?}");
-    wait_for_worker(&current, "to be active", |node| node["state"] == "Ready" && !is_under_maintenance(node));
 }
 
 fn is_under_maintenance(node: &Value) -> bool {
