@@ -29,7 +29,8 @@ pub(super) fn of_stack(state: &ClusterState, mut stack: StackSpec) -> StackSpec 
     stack
 }
 
-/// An rctl passes on the keys that it does not know, or cannot read, as those of other tools. That must not remove a route.
+/// An rctl passes on the keys that it does not know, or cannot read, as those of other tools. That must not remove a
+/// route.
 pub(super) fn refuse_unread_routes(state: &ClusterState, stack: &StackSpec) -> Result<(), Status> {
     for (name, spec) in stack.services.iter().filter(|(_, spec)| spec.extensions.contains_key("x-route")) {
         let id = ServiceId::new(stack.name.clone(), name.clone());

@@ -1,7 +1,7 @@
 //! Lab hosts that the real `rctl cluster upgrade` can upgrade.
 //!
-//! rctl runs its own scripts on them, as on hosts that were installed from a tarball. Three scripts in `hosts/` stand in
-//! for ssh, systemctl and the tarball's installer. `tests/setup` tests with the real ones.
+//! rctl runs its own scripts on them, as on hosts that were installed from a tarball. Three scripts in `hosts/` stand
+//! in for ssh, systemctl and the tarball's installer. `tests/setup` tests with the real ones.
 
 use std::{
     env,

@@ -53,8 +53,8 @@ fn after_several_releases_nothing_runs_twice_and_only_singletons_restart() {
         }
     });
 
-    // rctl can upgrade a worker whose agent is refused, now that the controllers are current. Its check starts containers
-    // of its own, so from here on the history of the replicas shows whether one was started again.
+    // rctl can upgrade a worker whose agent is refused, now that the controllers are current. Its check starts
+    // containers of its own, so from here on the history of the replicas shows whether one was started again.
     let output = hosts.upgrade(&DESTINATIONS);
     assert!(output.code == 0 && output.stderr.contains("h4: upgraded"), "{output:#?}");
     wait_for_worker(&current, "to be active", |node| node["state"] == "Ready" && !is_under_maintenance(node));

@@ -47,8 +47,9 @@ pub struct Entry {
     /// Who requested it, as `ROLE/NAME`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// The protocol version that all controllers had when it was proposed; 0 in entries from before 0.8.0. New behaviour
-    /// of the state machine depends on it, so that every controller, and every later replay, computes the same state.
+    /// The protocol version that all controllers had when it was proposed; 0 in entries from before 0.8.0. New
+    /// behaviour of the state machine depends on it, so that every controller, and every later replay, computes the
+    /// same state.
     #[serde(default)]
     pub protocol: u32,
     pub command: Command,

@@ -86,14 +86,14 @@ impl ClusterState {
 }
 
 impl Service {
-    /// Whether this version of the task spec was stored after all controllers had this release. An agent of the previous
-    /// release would ignore its new fields.
+    /// Whether this version of the task spec was stored after all controllers had this release. An agent of the
+    /// previous release would ignore its new fields.
     pub fn needs_current_agent(&self, version: Version) -> bool {
         self.spec_protocols.get(&version).is_some_and(|protocol| *protocol >= PROTOCOL)
     }
 
-    /// Updates [`Self::spec_protocols`] after an entry with this protocol version has changed the service. A restart, or
-    /// a return to a spec that tasks still run, gives a known spec a new version, which keeps that spec's protocol.
+    /// Updates [`Self::spec_protocols`] after an entry with this protocol version has changed the service. A restart,
+    /// or a return to a spec that tasks still run, gives a known spec a new version, which keeps that spec's protocol.
     pub(super) fn record_spec_protocol(&mut self, before: Option<&Self>, protocol: u32) {
         self.spec_protocols.retain(|version, _| self.specs.contains_key(version));
         if before.is_some_and(|before| before.specs.contains_key(&self.spec_version)) {
