@@ -34,14 +34,19 @@ impl Package {
         targets.map(|target| Path::new(target["src_path"].as_str().unwrap()))
     }
 
-    /// The text of all its Rust files.
+    /// The text of all its Rust files, and of those that they include with `#[path]`.
     pub(crate) fn source(&self) -> String {
         fn read(directory: &Path, text: &mut String) {
             for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
                 if path.is_dir() && !path.join("Cargo.toml").exists() {
                     read(&path, text);
                 } else if path.extension().is_some_and(|extension| extension == "rs") {
-                    text.push_str(&fs::read_to_string(path).unwrap());
+                    let own = fs::read_to_string(path).unwrap();
+                    for included in own.lines().filter_map(|line| line.strip_prefix("#[path = \"")?.strip_suffix("\"]"))
+                    {
+                        text.push_str(&fs::read_to_string(directory.join(included)).unwrap());
+                    }
+                    text.push_str(&own);
                 }
             }
         }
