@@ -21,13 +21,16 @@ fn on_host_of_each_release(test: fn(&str, Cluster)) {
     let later = |file| records::of_each_release(file).into_iter().filter(|(release, _)| release != "fbd0efa");
     let archives: Vec<_> = later("controller.tar.gz").zip(later("agent.tar.gz")).collect();
     assert!(!archives.is_empty(), "no such release is recorded");
-    // The hosts mostly wait, so they run at the same time. A failure names the release as that of its thread.
-    thread::scope(|scope| {
-        for ((release, controller), (_, agent)) in &archives {
-            let thread = thread::Builder::new().name(format!("the data of {release}"));
-            thread.spawn_scoped(scope, move || test(release, unpack_host(controller, agent))).expect("a thread");
-        }
-    });
+    // The hosts mostly wait, so two run at a time. With more, a controller that replays its log can miss a request's
+    // timeout on busy CPUs. A failure names the release as that of its thread.
+    for pair in archives.chunks(2) {
+        thread::scope(|scope| {
+            for ((release, controller), (_, agent)) in pair {
+                let thread = thread::Builder::new().name(format!("the data of {release}"));
+                thread.spawn_scoped(scope, move || test(release, unpack_host(controller, agent))).expect("a thread");
+            }
+        });
+    }
 }
 
 fn unpack_host(controller: &[u8], agent: &[u8]) -> Cluster {
