@@ -130,7 +130,8 @@ impl Reconciler {
         }
     }
 
-    /// Plans and proposes until a plan is empty or applied. Any work left after an applied plan wakes the next pass.
+    /// Plans and proposes until a plan is empty or applied. An applied plan changes the state, and so wakes the next
+    /// pass. The planner relies on that, because one pass may leave work for the next.
     async fn pass(&mut self) -> Result<Settled, ChangeError> {
         loop {
             let state = self.states.borrow_and_update().clone();

@@ -321,25 +321,15 @@ impl PlanBuilder {
         let unmet = self
             .unmet_dependencies
             .entry((service.id.clone(), version, is_repair))
-            .or_insert_with(|| unmet_dependencies(&self.state, service, version, is_repair, &self.clock))
+            .or_insert_with(|| {
+                let start = if is_repair { Start::Repair } else { Start::planned(&self.state, service, version) };
+                depends_on::unmet(&self.state, service, start, &self.clock)
+            })
             .clone();
         if is_repair && let Some(left) = depends_on::repair_time_left(&self.state, service, &unmet, &self.clock) {
             self.wake_in(left);
         }
         if unmet.is_empty() { Ok(()) } else { Err(unmet) }
-    }
-
-    /// Requests another pass if a service has waited for a dependency that later steps have changed, for example by
-    /// finding that it fits on no node.
-    pub(crate) fn recheck_dependencies(&mut self) {
-        for ((id, version, is_repair), unmet) in &self.unmet_dependencies {
-            if !unmet.is_empty()
-                && let Some(service) = self.state.services.get(id)
-                && unmet_dependencies(&self.state, service, *version, *is_repair, &self.clock) != *unmet
-            {
-                return self.wake_in(Duration::ZERO);
-            }
-        }
     }
 
     /// The plan, and the hosts if the pass needed them.
@@ -363,17 +353,6 @@ fn cached_update(
 ) -> Arc<Update> {
     let compute = || Arc::new(judge(state, service, &DesiredSlots::new(state, service, clock), clock));
     Arc::clone(cache.entry(service.id.clone()).or_insert_with(compute))
-}
-
-fn unmet_dependencies(
-    state: &ClusterState,
-    service: &Service,
-    version: Version,
-    is_repair: bool,
-    clock: &Clock,
-) -> Vec<Unmet> {
-    let start = if is_repair { Start::Repair } else { Start::planned(state, service, version) };
-    depends_on::unmet(state, service, start, clock)
 }
 
 /// A plan is one log entry, whose size is limited, so changes with long causes weigh more.

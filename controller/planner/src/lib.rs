@@ -1,9 +1,10 @@
 //! The planner: computes the changes that take the reported state to the desired state.
 //!
-//! [`plan`] is pure and level-triggered: it works from the whole state each time, and planning again right after its
-//! changes were applied yields nothing (unless [`MAX_CHANGES`] truncated the plan; then it asks to be called again at
-//! once). The clock and the random seed are arguments. A [`PlanCache`] of earlier passes speeds it up without changing
-//! the result.
+//! [`plan`] is pure and level-triggered: it works from the whole state each time. The clock and the random seed are
+//! arguments. A [`PlanCache`] of earlier passes speeds it up without changing the result.
+//!
+//! The caller plans again after each plan that it has applied, until a plan is empty. One pass may leave work for the
+//! next, because a later step can change what an earlier one has read, and because [`MAX_CHANGES`] limits a plan.
 //!
 //! Each group of modules uses only those above it:
 //!
@@ -197,13 +198,10 @@ fn pass(state: &ClusterState, clock: &Clock, seed: u64, cache: &mut PlanCache) -
             succession::reconcile(&mut builder, &service);
             unhealthy::reconcile(&mut builder, &service);
             verdict::after_peers(&mut builder, &service);
-            verdict::recheck(&mut builder, state, &service);
         }
     }
-    builder.recheck_dependencies();
     sharing::reconcile(&mut builder);
     reap::reconcile(&mut builder);
-    project_directories::recheck(&mut builder);
     let (plan, hosts) = builder.finish();
     cache.remember_unbalanceable(unbalanceable);
     if let Some(hosts) = hosts {

@@ -29,6 +29,9 @@ use crate::{Clock, Plan, PlanCache, Revert, VolumeGroup};
 /// The command of a task that completes as soon as it is started.
 pub const ENDS: &str = "ends";
 
+/// The planner must reach an empty plan within this many passes, if no time passes and no agent reports.
+pub const MAX_PASSES: usize = 5;
+
 #[derive(Debug, Default)]
 pub struct World {
     pub state: ClusterState,
@@ -285,8 +288,28 @@ impl World {
         has_changed
     }
 
-    /// Computes and applies one plan, and asserts that planning again yields nothing.
+    /// Applies plans until one is empty, as the leader does. Returns the changes of all of them.
     pub fn plan(&mut self) -> Vec<Change> {
+        self.plan_observed(|_, _, _| {})
+    }
+
+    /// Like [`Self::plan`], but calls `observe` after each pass, with the state before that pass and its changes.
+    pub fn plan_observed(&mut self, mut observe: impl FnMut(&Self, &ClusterState, &[Change])) -> Vec<Change> {
+        let mut all_changes = Vec::new();
+        for _ in 0..MAX_PASSES {
+            let before = self.state.clone();
+            let changes = self.plan_once();
+            observe(self, &before, &changes);
+            if changes.is_empty() {
+                return all_changes;
+            }
+            all_changes.extend(changes);
+        }
+        panic!("no plan is empty after {MAX_PASSES} passes: {all_changes:#?}");
+    }
+
+    /// Computes and applies one plan.
+    pub fn plan_once(&mut self) -> Vec<Change> {
         let mut plan = self.think();
         while self.prepare(&plan) {
             // The IDs of new tasks do not depend on how many nodes had to prepare.
@@ -298,9 +321,6 @@ impl World {
         }
         let outcome = self.apply_at(plan.at, Command::ApplyPlan { base: plan.base, changes: plan.changes.clone() });
         assert_eq!(outcome, Outcome::Applied);
-        let again = self.think();
-        let is_truncated = plan.next_wake == Some(self.now);
-        assert!(is_truncated || again.changes.is_empty(), "planned again right after {:#?}: {again:#?}", plan.changes);
         plan.changes
     }
 

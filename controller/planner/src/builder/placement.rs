@@ -1,7 +1,7 @@
 //! Finds a node for a task, or the cause for which there is none. First come the checks that no choice of node affects:
 //! dependencies, volumes, the brake, the partner and addresses. Then the scheduler chooses among the nodes.
 
-use std::{collections::BTreeSet, ops::ControlFlow, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, ops::ControlFlow, sync::Arc};
 
 use roster_controller_core::state::{Service, command::Change};
 use roster_model::{
@@ -12,7 +12,7 @@ use roster_model::{
 
 use super::{NewTask, PlanBuilder};
 use crate::{
-    locality::{members, placement, volumes},
+    locality::{placement, volumes},
     replica::{
         brake,
         former_writers::FormerWriters,
@@ -259,13 +259,13 @@ impl PlanBuilder {
     /// Records the causes for tasks of one service and spec version. Breaks if the plan becomes full first.
     fn explain_group(&mut self, group: &[Unplaced]) -> ControlFlow<()> {
         let (service, first_slot, version) = group[0].parts();
-        // A rollback in this pass may have removed the version, and has requested another pass.
+        // A rollback in this pass may have removed the version. The next pass then explains the slots.
         if self.state.services.get(&service.id).is_none_or(|current| !current.specs.contains_key(&version)) {
             return ControlFlow::Continue(());
         }
         let are_interchangeable =
             self.are_replicas_interchangeable(service, first_slot, version) && !partner::shares_namespaces(service);
-        let (changes_before, mut common_cause) = (self.changes.len(), None);
+        let mut common_cause = None;
         for unplaced in group {
             if self.is_full() {
                 return ControlFlow::Break(());
@@ -279,10 +279,6 @@ impl PlanBuilder {
                 self.record_cause(unplaced, &cause);
             }
         }
-        // The cause decides whether the other members of a database wait for this one, so they need another pass.
-        if self.changes.len() > changes_before && !members::other_members(&self.state, service).is_empty() {
-            self.wake_in(Duration::ZERO);
-        }
         ControlFlow::Continue(())
     }
 
@@ -295,10 +291,6 @@ impl PlanBuilder {
     fn record_cause(&mut self, unplaced: &Unplaced, cause: &Cause) {
         match unplaced {
             Unplaced::New(new_task) => {
-                // The update may have waited for this slot to get its task.
-                if new_task.version != new_task.service.spec_version {
-                    self.wake_in(Duration::ZERO);
-                }
                 self.create_pending(new_task.clone(), None, Some(cause.clone()));
             }
             Unplaced::Existing(_, task) if task.status.cause.as_ref() != Some(cause) => {

@@ -4,8 +4,6 @@
 //! The directory is separated from its lost node. Its replicas are then placed as for a new volume, and their agent
 //! fills it from the images of the sent files.
 
-use std::time::Duration;
-
 use roster_controller_core::state::command::Change;
 use roster_model::{cause::Cause, id::VolumeName};
 
@@ -20,13 +18,6 @@ pub(crate) fn release(builder: &mut PlanBuilder) {
         && !builder.is_full()
     {
         changes.into_iter().for_each(|change| builder.push(change));
-    }
-}
-
-/// Requests another pass if this one has freed capacity for a directory's replicas.
-pub(crate) fn recheck(builder: &mut PlanBuilder) {
-    if next_release(builder).is_some() {
-        builder.wake_in(Duration::ZERO);
     }
 }
 

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use roster_controller_core::state::{ClusterState, Service, command::Change};
 use roster_model::{
     id::{Slot, TaskId},
-    task::{Desired, Task},
+    task::Task,
 };
 
 use crate::{
@@ -28,9 +28,6 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder) {
         for task in garbage_tasks(builder, &service) {
             if builder.is_full() {
                 return;
-            }
-            if affects_other_steps(&builder.state, &service, &task) {
-                builder.wake_in(Duration::ZERO);
             }
             builder.push(Change::RemoveTask { task });
         }
@@ -58,14 +55,6 @@ fn garbage_tasks(builder: &mut PlanBuilder, service: &Service) -> Vec<TaskId> {
     }
     garbage.retain(|task| !kept.contains(task));
     garbage
-}
-
-/// Whether the other steps may decide differently without the task. They judge a replica that is down during an update
-/// by what its earlier versions have done.
-fn affects_other_steps(state: &ClusterState, service: &Service, task: &TaskId) -> bool {
-    let Some(task) = state.tasks.get(task) else { return false };
-    let Some(newest) = state.newest_task(&service.id, &task.slot) else { return false };
-    task.spec_version != service.spec_version && newest.desired == Desired::Run && !newest.is_up()
 }
 
 /// The last task of each global replica whose node is down or drained during an unfinished update. Without it, the

@@ -1,6 +1,6 @@
 //! Turns the decisions of [`crate::replica::verdict`] on updates into changes.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use roster_controller_core::state::{ClusterState, Service, command::Change};
 use roster_model::{
@@ -11,8 +11,6 @@ use roster_model::{
 
 use crate::{
     builder::PlanBuilder,
-    clock::Clock,
-    locality::members,
     replica::{
         desired_slots::DesiredSlots,
         fallback, peers,
@@ -59,11 +57,8 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, service: &Arc<Service>) -> Ar
     service
 }
 
-/// Restores the earlier spec, and requests another pass: this one may have reconciled the slots with the failed spec,
-/// and its budget does not count the replicas that it creates for the earlier one.
 fn roll_back(builder: &mut PlanBuilder, service: &Service, failed: &Task, cause: Cause) {
     builder.push(Change::RollBack { service: service.id.clone(), task: failed.id.clone(), cause });
-    builder.wake_in(Duration::ZERO);
 }
 
 /// Whether the update has reached every replica, and one is up. A restart in a large service then needs no verdict.
@@ -93,46 +88,10 @@ pub(crate) fn after_peers(builder: &mut PlanBuilder, service: &Service) {
     match update.verdict {
         Verdict::Retry(finished_peers) => {
             builder.push(Change::RetryUpdate { service: service.id.clone(), finished_peers });
-            // This pass has reconciled the slots while the update was on hold, so the retry needs another.
-            builder.wake_in(Duration::ZERO);
         }
         Verdict::RollBack(task) => roll_back(builder, service, &task, failure_cause(&task)),
         _ => {}
     }
-}
-
-/// Requests another pass if this one has changed what an earlier step relied on. `before` is the state at its start.
-pub(crate) fn recheck(builder: &mut PlanBuilder, before: &ClusterState, service: &Service) {
-    let (state, clock) = (&builder.state, &builder.clock);
-    let tasks = state.task_snapshot(&service.id);
-    let (mut has_changed_up_task, mut has_changed_down_task) = (false, false);
-    for task in tasks.unsteady().flat_map(|(_, tasks)| tasks) {
-        if let Some(old) = before.tasks.get(&task.id)
-            && (old.desired != task.desired || old.node != task.node)
-        {
-            has_changed_up_task |= old.is_up();
-            has_changed_down_task |= !old.is_up();
-        }
-    }
-    // Without its last working replica, a failed update goes on hold.
-    let needs_hold = has_changed_up_task && is_hold_due(state, service, clock);
-    // The other members of a database count new members, and tell a failing or lost one from one that is being
-    // replaced.
-    let has_grown = tasks.slot_count() > before.task_snapshot(&service.id).slot_count();
-    let affects_quorum = (has_changed_down_task || has_grown) && !members::other_members(state, service).is_empty();
-    if needs_hold || affects_quorum {
-        builder.wake_in(Duration::ZERO);
-    }
-}
-
-/// Whether [`reconcile`] would hold the update. The cheap conditions come first, because a verdict reads every replica.
-fn is_hold_due(state: &ClusterState, service: &Service, clock: &Clock) -> bool {
-    if service.rollout.earlier.is_none() {
-        return false;
-    }
-    let desired = DesiredSlots::new(state, service, clock);
-    !is_update_over(state, service, &desired)
-        && matches!(judge(state, service, &desired, clock).verdict, Verdict::Hold { .. })
 }
 
 /// Records whether the latest version works, before the service's last tasks are scaled away. If that is not known yet,

@@ -480,7 +480,7 @@ impl Stage {
     }
 
     fn plan(&mut self) {
-        let changes = self.world.plan();
+        let changes = self.world.plan_once();
         self.print(&changes);
     }
 

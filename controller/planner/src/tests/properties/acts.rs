@@ -282,10 +282,10 @@ pub(super) fn perform(world: &mut World, act: &Act) {
             world.apply(Command::Configure { settings });
         }
         Act::Plan => {
-            let before = world.state.clone();
-            let changes = world.plan();
-            assert_brake_holds(&before, &changes, &world.clock);
-            assert_order_holds(&before, &changes);
+            world.plan_observed(|world, before, changes| {
+                assert_brake_holds(before, changes, &world.clock);
+                assert_order_holds(before, changes);
+            });
         }
         Act::PlanLost => {
             world.think();

@@ -736,7 +736,7 @@ fn an_update_keeps_an_outdated_replacement_that_is_the_only_one_to_serve() {
 }
 
 #[test]
-fn a_rollback_asks_for_the_pass_that_continues_it() {
+fn the_guarantees_hold_when_a_rollback_needs_a_second_pass() {
     let apply = |service, policy| Action::Apply { service, app: App::NeverStarts, policy };
     let steps = [
         (apply("shard", Policy::Default), 0),

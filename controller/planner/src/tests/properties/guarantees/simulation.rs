@@ -23,7 +23,7 @@ use super::{
     hosts::{BAD_NODE, Container, Hosts, PROJECT},
     programs::{App, Process, Program},
 };
-use crate::{VolumeGroup, world::World};
+use crate::{VolumeGroup, world::{MAX_PASSES, World}};
 
 const MAX_ROUNDS: usize = 200;
 const QUIET_SECONDS: u64 = 3600;
@@ -143,9 +143,7 @@ impl Simulation {
     fn round(&mut self) -> bool {
         let before = self.world.state.clone();
         self.notify_client();
-        let mut has_changed = !self.world.plan().is_empty();
-        self.notify_client();
-        self.check_stops(&before);
+        let mut has_changed = self.plan();
         has_changed |= self.finish_downloads();
         has_changed |= self.advance_restores(&before);
         let moves: Vec<_> =
@@ -179,6 +177,20 @@ impl Simulation {
             container.was_held |= container.exit.is_some() && was_held(&before, state, &container.service);
         }
         self.run_agents() || has_changed
+    }
+
+    /// Applies plans until one is empty, and checks the stops of each. Returns whether any had changes.
+    fn plan(&mut self) -> bool {
+        for pass in 0..MAX_PASSES {
+            let before = self.world.state.clone();
+            let changes = self.world.plan_once();
+            self.notify_client();
+            self.check_stops(&before);
+            if changes.is_empty() {
+                return pass > 0;
+            }
+        }
+        panic!("no plan is empty after {MAX_PASSES} passes");
     }
 
     /// Returns whether a restore has stopped a replica or entered its next phase.
