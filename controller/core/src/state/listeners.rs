@@ -171,7 +171,7 @@ impl ClusterState {
     ) -> Option<AwaitedListeners> {
         let predecessor = task.predecessor.as_ref()?;
         let (old_spec, new_spec) = (service.specs.get(&predecessor.version), self.task_spec(task));
-        if service.rollout.is_forced && old_spec != new_spec {
+        if service.rollout.is_forced() && old_spec != new_spec {
             return None;
         }
         let (specs, is_update) = (old_spec.zip(new_spec), service.can_task_fail_update(task));
@@ -199,7 +199,7 @@ impl Service {
             // Agents cannot observe the sockets of some containers, so such a task has no predecessor.
             None => task.past.can_fall_back && task.status.listeners.is_none() && !task.status.has_come_up(),
         };
-        let is_rollback = self.rollout.goes_back() || self.rollout.is_rollback;
+        let is_rollback = self.rollout.goes_back() || self.rollout.is_rollback();
         let ignores_failures = self.spec.update.failure_action == FailureAction::Continue;
         task.spec_version == self.spec_version && follows_other_spec && !is_rollback && !ignores_failures
     }
@@ -210,7 +210,7 @@ impl Service {
             || self.spec.named_http_ports() != other.spec.named_http_ports()
             || self.spec.detects_route_port() != other.spec.detects_route_port()
             || self.spec.update.failure_action != other.spec.update.failure_action
-            || self.rollout.is_forced != other.rollout.is_forced
+            || self.rollout.is_forced() != other.rollout.is_forced()
     }
 }
 

@@ -96,7 +96,7 @@ fn is_worth_waiting_for(service: &Service, task: &Task) -> bool {
 /// Whether the task belongs to an update that the planner can undo. Connections then wait however the task fails,
 /// because the earlier version will serve them.
 fn can_roll_back(service: &Service, task: &Task) -> bool {
-    task.spec_version == service.spec_version && (task.past.can_fall_back || service.rollout.on_trial)
+    task.spec_version == service.spec_version && (task.past.can_fall_back || service.rollout.is_on_trial())
 }
 
 /// Whether the task is still starting, and nothing shows that it will fail.

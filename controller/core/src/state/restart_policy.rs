@@ -99,7 +99,7 @@ impl ClusterState {
     /// A program that daemonizes does that.
     pub(super) fn has_exited_early(&self, task: &Task) -> bool {
         let Some(service) = self.services.get(&task.service) else { return false };
-        let must_keep_running = service.rollout.replaces_server && !service.rollout.is_forced;
+        let must_keep_running = service.rollout.replaces_server() && !service.rollout.is_forced();
         let is_current = task.spec_version == service.spec_version && task.desired == Desired::Run;
         // A task loses its predecessor when it comes up.
         let has_lasted = task.predecessor.is_none() && run_time(task) >= Some(service.spec.update.monitor);
@@ -218,7 +218,7 @@ fn takes_over_from_server(service: &Service, task: &Task) -> bool {
     let is_expected_to_listen = keeps_ports && !listeners.ports.is_empty()
         || keeps_image_ports && !listeners.image_ports.is_empty()
         || must_pass_probe;
-    is_expected_to_listen && !service.rollout.is_forced
+    is_expected_to_listen && !service.rollout.is_forced()
 }
 
 /// Whether the task's program has run and failed, unlike one that could not start or has lost its host.

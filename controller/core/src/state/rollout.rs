@@ -3,6 +3,11 @@
 //!
 //! An update is *on trial* while its failure would roll it back automatically. It is *held* while it waits for a user:
 //! after its canaries, after a failure, or because it was paused.
+//!
+//! [`transitions`] has the changes of that state, and [`stored`] its format in snapshots.
+
+mod stored;
+mod transitions;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -15,61 +20,104 @@ use roster_model::{
 };
 use serde::{Deserialize, Serialize};
 
+use self::stored::StoredRollout;
+pub(super) use self::transitions::AppliedSpec;
 use super::{ClusterState, Service};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(from = "StoredRollout", into = "StoredRollout")]
 pub struct Rollout {
     /// The rollback target: the spec before the last update, or before several that overlapped.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub earlier: Option<Earlier>,
-    /// The update is rolled back automatically if it fails.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub on_trial: bool,
-    /// The update stops after its canary replicas (`x-canary`), and the user has not resumed it yet.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub canary: bool,
-    /// The canary replicas have failed, and are no longer retried. Without `x-canary`, `canary` alone means that.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub canary_failed: bool,
-    /// Why the update is held as failed, if its replicas have gone back to the earlier version or were removed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub failure: Option<Cause>,
-    /// Applying the same file retries the held update. This is false for a hold from before 0.5.0, because the first
-    /// apply after an upgrade must restart nothing.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub retries_on_apply: bool,
-    /// The update returns to an earlier revision of the stack.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_rollback: bool,
-    /// The rollback target stays usable until the update is complete, because it has secrets or networks of its own, or
-    /// because the service was scaled to zero before the update had succeeded or failed.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub keeps_earlier: bool,
     /// Set while updates are paused, including future ones.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub paused: Option<Paused>,
     /// The last update failed, and was rolled back automatically.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub rolled_back: Option<RolledBack>,
     /// The user undid the last update.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub undone: Option<Undone>,
-    /// The user has accepted that the update does not listen where the earlier spec did.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_forced: bool,
-    /// The update replaces a server whose port is still published, although its restart policy is one that a one-shot
-    /// may have too. An early exit with code 0 is then a failure.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub replaces_server: bool,
-    /// The latest version worked when the service was scaled to zero.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub has_worked: bool,
-    /// The update began at zero replicas, from a version that had worked, and no replica has completed it yet.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_untried: bool,
-    #[serde(skip_serializing_if = "super::is_default")]
     pub retries: Retries,
+    hold: Hold,
+    failure: Option<Cause>,
+    on_apply: OnApply,
+    retention: Retention,
+    evidence: Evidence,
+    direction: Direction,
+    predecessor: Predecessor,
+    listener_check: ListenerCheck,
+}
+
+/// Why the update reaches no replicas beyond its canaries (`x-canary`). A pause is independent of this.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Hold {
+    #[default]
+    None,
+    /// The update stops after its canaries, until the user resumes it. A service without `x-canary` has none, so it is
+    /// in this state only after its update has failed.
+    AfterCanaries,
+    /// The canaries have failed, and are no longer retried.
+    CanariesFailed,
+    /// A rollback to an earlier revision has ended `CanariesFailed`. This differs from `None` only in its stored form.
+    EndedByRollback,
+}
+
+/// What applying the same file does to an update that is held as failed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum OnApply {
+    /// The hold is from before 0.5.0, and the first apply after an upgrade must restart nothing.
+    #[default]
+    KeepHold,
+    Retry,
+}
+
+/// Why the rollback target must stay usable until the update is complete.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Retention {
+    #[default]
+    None,
+    /// The update is rolled back automatically if it fails.
+    Trial,
+    /// Failing replicas may have to go back to the target. It has secrets or networks of its own, or the service was
+    /// scaled to zero before the update had succeeded or failed.
+    Fallback,
+    /// Both reasons apply.
+    TrialAndFallback,
+}
+
+/// What is known about the latest version if the service has no replicas that would show it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Evidence {
+    #[default]
+    None,
+    /// The update began at zero replicas, from a version that had worked, and no replica has completed it yet.
+    Untried,
+    /// The latest version worked when the service was scaled to zero.
+    Worked,
+}
+
+/// Which revision of the stack the update applies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Direction {
+    #[default]
+    NewRevision,
+    EarlierRevision,
+}
+
+/// What the update replaces.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Predecessor {
+    #[default]
+    Other,
+    /// A server whose port is still published, although the new restart policy is one that a one-shot may have too.
+    Server,
+}
+
+/// Whether the new version must listen where the earlier one did.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum ListenerCheck {
+    #[default]
+    Required,
+    /// The user has forced the apply.
+    Waived,
 }
 
 /// The further attempts of a failed update.
@@ -103,7 +151,52 @@ impl Rollout {
     /// Whether the rollout waits for the user. Replicas that fail or move meanwhile restart with the spec that they
     /// had.
     pub fn is_held(&self) -> bool {
-        self.canary || self.paused.is_some()
+        self.stops_after_canaries() || self.paused.is_some()
+    }
+
+    /// Whether the update reaches only the canary replicas, if there are any, until the user resumes it.
+    pub fn stops_after_canaries(&self) -> bool {
+        matches!(self.hold, Hold::AfterCanaries | Hold::CanariesFailed)
+    }
+
+    /// Why the update is held as failed, if its replicas have gone back to the earlier version or were removed.
+    pub fn failure(&self) -> Option<&Cause> {
+        self.failure.as_ref()
+    }
+
+    /// Whether the update is rolled back automatically if it fails.
+    pub fn is_on_trial(&self) -> bool {
+        matches!(self.retention, Retention::Trial | Retention::TrialAndFallback)
+    }
+
+    /// Whether the rollback target stays usable for failing replicas until the update is complete.
+    pub fn keeps_earlier(&self) -> bool {
+        matches!(self.retention, Retention::Fallback | Retention::TrialAndFallback)
+    }
+
+    /// Whether the update began at zero replicas, and no replica has completed it yet.
+    pub fn is_untried(&self) -> bool {
+        self.evidence == Evidence::Untried
+    }
+
+    /// Whether the latest version worked when the service was scaled to zero.
+    pub fn has_worked(&self) -> bool {
+        self.evidence == Evidence::Worked
+    }
+
+    /// Whether the update returns to an earlier revision of the stack.
+    pub fn is_rollback(&self) -> bool {
+        self.direction == Direction::EarlierRevision
+    }
+
+    /// Whether the update replaces a server, so that an early exit with code 0 is a failure.
+    pub fn replaces_server(&self) -> bool {
+        self.predecessor == Predecessor::Server
+    }
+
+    /// Whether the user has accepted that the update does not listen where the earlier spec did.
+    pub fn is_forced(&self) -> bool {
+        self.listener_check == ListenerCheck::Waived
     }
 
     /// The rollback target's spec version, while tasks may still be created from it. The networks and files that it
@@ -115,7 +208,7 @@ impl Rollout {
 
     /// Whether the planner has yet to record that the update is complete.
     pub fn is_provisional(&self) -> bool {
-        self.on_trial || self.keeps_earlier || self.is_untried
+        self.retention != Retention::None || self.is_untried()
     }
 
     /// Whether the last change was a rollback, automatic or manual, rather than an update.
@@ -127,7 +220,16 @@ impl Rollout {
 impl Service {
     /// Whether the planner has put a failed update on hold.
     pub fn is_held_as_failed(&self) -> bool {
-        self.rollout.canary && (self.spec.canary == 0 || self.rollout.canary_failed)
+        match self.rollout.hold {
+            Hold::None | Hold::EndedByRollback => false,
+            Hold::AfterCanaries => self.spec.canary == 0,
+            Hold::CanariesFailed => true,
+        }
+    }
+
+    /// Whether applying the same file retries the update.
+    pub(super) fn is_retried_on_apply(&self) -> bool {
+        self.is_held_as_failed() && self.rollout.on_apply == OnApply::Retry
     }
 
     /// Why no further replica is updated for now.
@@ -135,7 +237,7 @@ impl Service {
         match &self.rollout.paused {
             Some(paused) => Some(RolloutHold::Paused(paused.clone())),
             None if self.is_held_as_failed() => Some(RolloutHold::Failed),
-            None => self.rollout.canary.then_some(RolloutHold::Canary { replicas: self.spec.canary }),
+            None => self.rollout.stops_after_canaries().then_some(RolloutHold::Canary { replicas: self.spec.canary }),
         }
     }
 }

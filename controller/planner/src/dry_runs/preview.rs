@@ -497,13 +497,14 @@ pub(crate) fn all_at_once(state: &mut ClusterState, stack: Option<&StackName>) {
     for id in ids {
         if let Some(service) = state.services.get_mut(&id) {
             let service = Arc::make_mut(service);
-            (service.spec.update.parallelism, service.rollout.on_trial) = (0, false);
+            service.rollout.skip_trial();
+            service.spec.update.parallelism = 0;
             service.spec.update.monitor = Duration::ZERO;
             if let Some(policy) = &mut service.spec.rollback {
                 (policy.parallelism, policy.monitor) = (0, Duration::ZERO);
             }
             if stack == Some(&id.stack) {
-                (service.rollout.canary, service.rollout.paused) = (false, None);
+                service.rollout.skip_holds();
             }
         }
     }
@@ -511,7 +512,7 @@ pub(crate) fn all_at_once(state: &mut ClusterState, stack: Option<&StackName>) {
 
 fn updates_gradually(service: &Service) -> bool {
     let policy = &service.spec.update;
-    policy.parallelism != 0 || !policy.monitor.is_zero() || service.rollout.on_trial || service.rollout.is_held()
+    policy.parallelism != 0 || !policy.monitor.is_zero() || service.rollout.is_on_trial() || service.rollout.is_held()
 }
 
 /// Simulates the agents: every Ready node reports its tasks as running, stopped, or completed if other services wait

@@ -19,7 +19,7 @@ pub(super) fn is_safe_after(state: &ClusterState, service: &Service, last: &Task
     let (Some(earlier), Some(spec)) = (&service.rollout.earlier, state.task_spec(&last.task)) else { return false };
     let task = &last.task;
     match task.desired {
-        Desired::Stop(StopReason::Requested) => return service.rollout.is_untried && is_safe_in_new_slot(service),
+        Desired::Stop(StopReason::Requested) => return service.rollout.is_untried() && is_safe_in_new_slot(service),
         Desired::Stop(StopReason::ScaledDown | StopReason::Removed) => return is_safe_in_new_slot(service),
         _ => {}
     }
@@ -42,14 +42,14 @@ pub(super) fn is_safe_after(state: &ClusterState, service: &Service, last: &Task
 /// migrate data.
 pub(crate) fn is_safe_in_new_slot(service: &Service) -> bool {
     let Some(earlier) = &service.rollout.earlier else { return false };
-    (service.rollout.is_untried || service.rollout.keeps_earlier)
+    (service.rollout.is_untried() || service.rollout.keeps_earlier())
         && !can_migrate(service, &earlier.spec.task, service.task_spec())
 }
 
 /// Whether the service has no replicas, and its update is judged when it gets some.
 pub(crate) fn awaits_replicas(service: &Service) -> bool {
     let rollout = &service.rollout;
-    service.replicas() == Some(0) && (rollout.is_untried || rollout.keeps_earlier && !rollout.has_worked)
+    service.replicas() == Some(0) && (rollout.is_untried() || rollout.keeps_earlier() && !rollout.has_worked())
 }
 
 fn may_have_migrated(service: &Service, earlier: &TaskSpec, spec: &TaskSpec, task: &Task) -> bool {

@@ -143,7 +143,7 @@ fn is_live_or_restarts(state: &ClusterState, service: &Service, task: &Task, clo
 /// Whether the service is declared to keep running: it is no job or one-off, and it restarts or replaces a spec that
 /// did.
 pub(crate) fn is_long_running(service: &Service) -> bool {
-    let keeps_running = service.spec.restart.condition != RestartCondition::Never || service.rollout.replaces_server;
+    let keeps_running = service.spec.restart.condition != RestartCondition::Never || service.rollout.replaces_server();
     service.is_applied() && !service.spec.is_job() && keeps_running
 }
 
@@ -203,6 +203,8 @@ pub(crate) fn is_reached_by_update(state: &ClusterState, service: &Service, last
 /// The spec version for a new slot. Scaling up must not spread the unconfirmed spec, so this prefers the earlier one.
 fn version_for_new_slot(state: &ClusterState, service: &Service) -> Version {
     let earlier = service.rollout.earlier.as_ref().map(|earlier| earlier.version);
-    let is_in_use = |version: &Version| service.rollout.canary || state.task_snapshot(&service.id).any_runs(*version);
+    let is_in_use = |version: &Version| {
+        service.rollout.stops_after_canaries() || state.task_snapshot(&service.id).any_runs(*version)
+    };
     earlier.filter(|version| service.specs.contains_key(version) && is_in_use(version)).unwrap_or(service.spec_version)
 }

@@ -187,7 +187,7 @@ impl Update {
             // A replica that has failed must first recover.
             ReplicaCondition::Recovering { left, .. } => left,
             // Without a probe, only uptime shows that the task works. That is awaited while a rollback is possible.
-            ReplicaCondition::Monitored { left } if service.rollout.on_trial => left,
+            ReplicaCondition::Monitored { left } if service.rollout.is_on_trial() => left,
             condition if !condition.is_up() => return Err(Wait::Up(Arc::clone(task))),
             // Once one replica has been up for the monitor period, the later ones need only be up.
             _ if self.has_lasted => Duration::ZERO,

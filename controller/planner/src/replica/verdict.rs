@@ -84,7 +84,7 @@ pub(crate) fn has_come_up(state: &ClusterState, service: &Service, clock: &Clock
 
 /// Whether the update is on trial, and its earlier spec would not write to a volume that another service now writes to.
 pub(crate) fn can_roll_back(state: &ClusterState, service: &Service) -> bool {
-    service.rollout.on_trial && state.second_writer_after_rollback(&service.id, &BTreeSet::new()).is_none()
+    service.rollout.is_on_trial() && state.second_writer_after_rollback(&service.id, &BTreeSet::new()).is_none()
 }
 
 /// The inputs of a verdict.
@@ -177,7 +177,7 @@ impl<'a> Evidence<'a> {
     /// start while new connections still wait. However long that start takes, a first exit gets another attempt.
     fn should_stop_retrying(self, failed: &Task) -> bool {
         let earlier_start = failed.predecessor.as_ref().and_then(|predecessor| predecessor.listeners.start_time);
-        let can_go_back = failed.past.can_fall_back || self.service.rollout.on_trial;
+        let can_go_back = failed.past.can_fall_back || self.service.rollout.is_on_trial();
         let needs_reserve = can_go_back && self.is_outage && failed.attempt > 0;
         let reserve = if needs_reserve { earlier_start.unwrap_or_default() } else { Duration::ZERO };
         history::should_stop_retrying(self.service, failed, reserve) || self.is_final_attempt(failed)
@@ -197,7 +197,7 @@ impl<'a> Evidence<'a> {
         if update.phase != UpdatePhase::Failed {
             return Verdict::Continue;
         }
-        if service.rollout.on_trial
+        if service.rollout.is_on_trial()
             && let Some((volume, writer)) = state.second_writer_after_rollback(&service.id, &BTreeSet::new())
         {
             return Verdict::SecondWriter { volume: volume.clone(), writer: writer.clone() };

@@ -117,7 +117,7 @@ fn wait_message(service: &Service, desired: &DesiredSlots, update: &Update, deci
         Some(RolloutHold::Paused(paused)) => format!("paused by {}: {resume} continues", paused.by),
         Some(RolloutHold::Canary { .. }) => format!("{resume} updates the others, {undo} rolls back"),
         Some(RolloutHold::Failed) => {
-            let failure = service.rollout.failure.as_ref().map(|cause| format!("the new version failed: {cause}; "));
+            let failure = service.rollout.failure().map(|cause| format!("the new version failed: {cause}; "));
             format!("{}{}, {undo} rolls back", failure.unwrap_or_default(), retry_advice(service, update, &resume))
         }
         None if matches!(update.verdict, Verdict::MayHaveMigrated) => {

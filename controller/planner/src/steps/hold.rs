@@ -18,7 +18,7 @@ pub(crate) fn remaining_quota(state: &ClusterState, service: &Service, desired: 
     if service.rollout.paused.is_some() || service.is_held_as_failed() {
         return Some(0);
     }
-    if !service.rollout.canary {
+    if !service.rollout.stops_after_canaries() {
         return None;
     }
     let slots = desired.slots();
@@ -29,7 +29,7 @@ pub(crate) fn remaining_quota(state: &ClusterState, service: &Service, desired: 
 
 /// Chooses slots with no running task as the first canaries, because updating them interrupts nothing.
 pub(crate) fn reconcile(builder: &mut PlanBuilder, service: &Arc<Service>, desired: &DesiredSlots) {
-    if !service.rollout.canary || service.runs.is_some() {
+    if !service.rollout.stops_after_canaries() || service.runs.is_some() {
         return;
     }
     let Some(mut quota) = remaining_quota(&builder.state, service, desired) else { return };

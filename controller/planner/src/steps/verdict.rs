@@ -41,7 +41,7 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, service: &Arc<Service>) -> Ar
         // A rollback that is refused ends the trial, and the update then needs another verdict.
         return reconcile(builder, &Arc::clone(&builder.state.services[id]));
     }
-    let must_keep_earlier = !service.rollout.keeps_earlier && would_lose_resources(&builder.state, service);
+    let must_keep_earlier = !service.rollout.keeps_earlier() && would_lose_resources(&builder.state, service);
     if update.phase == UpdatePhase::Complete && service.rollout.is_provisional() {
         builder.push(Change::Settle { service: id.clone() });
     } else if update.phase != UpdatePhase::Complete && must_keep_earlier {
@@ -74,7 +74,7 @@ fn is_update_over(state: &ClusterState, service: &Service, desired: &DesiredSlot
 /// Retries or rolls back an update that has waited for other services, once this pass has reconciled those.
 pub(crate) fn after_peers(builder: &mut PlanBuilder, service: &Service) {
     let awaits_peers = !service.rollout.retries.awaited_peers.is_empty();
-    let depends_on_peers = awaits_peers || service.rollout.on_trial;
+    let depends_on_peers = awaits_peers || service.rollout.is_on_trial();
     if !depends_on_peers || service.stopped || service.removing || builder.is_full() {
         return;
     }
@@ -97,7 +97,7 @@ pub(crate) fn after_peers(builder: &mut PlanBuilder, service: &Service) {
 /// Records whether the latest version works, before the service's last tasks are scaled away. If that is not known yet,
 /// and the earlier version has worked, the update stays provisional.
 fn record_scale_to_zero(builder: &mut PlanBuilder, service: &Service, desired: &DesiredSlots) {
-    let is_recorded = service.rollout.has_worked || service.rollout.is_held();
+    let is_recorded = service.rollout.has_worked() || service.rollout.is_held();
     let needs_record = service.replicas() == Some(0) && !is_recorded;
     if !needs_record || builder.is_full() {
         return;

@@ -56,7 +56,7 @@ impl Edit<'_> {
     /// Whether an update on trial is starting without a migration that this apply brings. The update is then restarted,
     /// because its failure would roll back a correct version.
     fn began_trial_too_early(&self, service: &Service) -> bool {
-        let is_on_trial = service.rollout.on_trial && !service.rollout.is_held();
+        let is_on_trial = service.rollout.is_on_trial() && !service.rollout.is_held();
         let is_starting = || service.begun == Some(service.spec_version) && !self.state.has_updated_task_up(service);
         let mut one_shots = service.awaited_completions().filter_map(|id| self.state.services.get(&id));
         let has_new_one_shot = one_shots.any(|one_shot| one_shot.spec_version == self.version);

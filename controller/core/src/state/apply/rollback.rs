@@ -52,7 +52,7 @@ impl Edit<'_> {
     /// rollback.
     pub(super) fn roll_back(&mut self, id: &ServiceId, task: &TaskId, cause: &Cause) {
         let Some(service) = self.state.services.get(id).cloned() else { return };
-        let Some(earlier) = service.rollout.earlier.as_ref().filter(|_| service.rollout.on_trial) else { return };
+        let Some(earlier) = service.rollout.earlier.as_ref().filter(|_| service.rollout.is_on_trial()) else { return };
         let name = self.state.tasks.get(task).map_or_else(String::new, |task| task.name());
         let rolled_back = RolledBack {
             version: self.version,
@@ -61,7 +61,7 @@ impl Edit<'_> {
             name: name.clone(),
             cause: cause.clone(),
         };
-        let rollout = Rollout { rolled_back: Some(rolled_back), ..Rollout::default() };
+        let rollout = Rollout::after_rollback(rolled_back);
         let state_before = self.state.clone();
         let result = self.restore_earlier_spec(&service, earlier, rollout);
         let message = match result.and_then(|()| self.refuse_route_conflicts(&BTreeSet::from([id.clone()]))) {
@@ -72,7 +72,7 @@ impl Edit<'_> {
             // The rollback is refused, for example because a former address was reassigned. The service stays as it is.
             Err(refusal) => {
                 *self.state = state_before;
-                self.end_trial(&service);
+                self.edit_rollout(id, Rollout::settle);
                 format!("{id} cannot be rolled back: {refusal}")
             }
         };
@@ -82,18 +82,15 @@ impl Edit<'_> {
 
     /// Keeps the rollback target's secrets and networks until the update is settled.
     pub(super) fn keep_earlier(&mut self, id: &ServiceId) {
-        if let Some(service) = self.state.services.get(id) {
-            let rollout = Rollout { keeps_earlier: true, ..service.rollout.clone() };
-            self.put_service(Service { rollout, ..Service::clone(service) });
-        }
+        self.edit_rollout(id, Rollout::keep_earlier);
     }
 
     /// Records that the update is complete, and removes what only its rollback would have needed.
     pub(super) fn settle_update(&mut self, id: &ServiceId) {
         if let Some(service) = self.state.services.get(id).filter(|service| service.rollout.is_provisional()).cloned() {
-            self.end_trial(&service);
+            self.edit_rollout(id, Rollout::settle);
             self.drop_unused_files();
-            if service.rollout.keeps_earlier {
+            if service.rollout.keeps_earlier() {
                 self.drop_unused_networks();
             }
         }
@@ -102,15 +99,7 @@ impl Edit<'_> {
     /// Records that the latest version has worked, before the tasks that show this are scaled away.
     pub(super) fn mark_working(&mut self, id: &ServiceId) {
         self.settle_update(id);
-        if let Some(service) = self.state.services.get(id) {
-            let rollout = Rollout { has_worked: true, ..service.rollout.clone() };
-            self.put_service(Service { rollout, ..Service::clone(service) });
-        }
-    }
-
-    fn end_trial(&mut self, service: &Service) {
-        let rollout = Rollout { on_trial: false, keeps_earlier: false, is_untried: false, ..service.rollout.clone() };
-        self.put_service(Service { rollout, ..service.clone() });
+        self.edit_rollout(id, Rollout::mark_as_working);
     }
 
     /// Undoes the last update. Of several services, only those that the most recent update changed: the others were
@@ -125,7 +114,7 @@ impl Edit<'_> {
             let Some(service) = self.state.services.get(&id).cloned() else { continue };
             let Some(earlier) = &service.rollout.earlier else { continue };
             let undone = Undone { version: self.version, at: self.at, by: by.to_owned() };
-            let rollout = Rollout { undone: Some(undone), ..Rollout::default() };
+            let rollout = Rollout::after_undo(undone);
             let result =
                 self.restore_earlier_spec(&service, earlier, rollout).and_then(|()| self.refuse_cycles(&id.stack));
             result.map_err(|refusal| CommandError::CannotUndo { service: id.clone(), why: refusal.to_string() })?;

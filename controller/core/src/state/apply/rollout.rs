@@ -22,7 +22,7 @@ use crate::{
     state::{
         ClusterState, Earlier, Rollout, Service,
         command::{CommandError, DataInventory, RolloutAction},
-        rollout::Retries,
+        rollout::{AppliedSpec, Retries},
     },
 };
 
@@ -37,31 +37,17 @@ struct SpecChange<'a> {
 
 impl SpecChange<'_> {
     fn next_rollout(&self) -> Rollout {
-        let previous = &self.before.rollout;
-        let keeps_task_spec = self.keeps_task_spec();
         let target = self.rollback_target();
         let begins_at_zero = self.begins_at_zero(target.as_ref());
-        let has_target = target.is_some();
-        let returns_to_working_version = previous.is_untried && !has_target;
-        let canary = has_target && (previous.canary || !keeps_task_spec) && self.has_replicas_beyond_canaries();
-        Rollout {
-            has_worked: previous.has_worked && keeps_task_spec || returns_to_working_version,
-            is_untried: has_target && (previous.is_untried || begins_at_zero),
-            replaces_server: has_target && self.replaces_server(),
+        self.before.rollout.after_apply(AppliedSpec {
+            keeps_task_spec: self.keeps_task_spec(),
+            begins_at_zero,
+            is_on_trial: target.as_ref().is_some_and(|target| self.is_on_trial(target, begins_at_zero)),
+            has_replicas_beyond_canaries: self.has_replicas_beyond_canaries(),
+            replaces_server: self.replaces_server(),
             retries: self.retries(),
-            is_forced: previous.is_forced && keeps_task_spec,
-            on_trial: target.as_ref().is_some_and(|target| self.is_on_trial(target, begins_at_zero)),
-            earlier: target,
-            canary,
-            keeps_earlier: previous.keeps_earlier && has_target,
-            canary_failed: previous.canary_failed && canary && keeps_task_spec,
-            failure: None,
-            retries_on_apply: false,
-            is_rollback: previous.is_rollback && keeps_task_spec,
-            paused: previous.paused.clone(),
-            rolled_back: None,
-            undone: None,
-        }
+            target,
+        })
     }
 
     /// Whether only settings outside the task spec change, so that no new update begins.
@@ -94,8 +80,8 @@ impl SpecChange<'_> {
     /// Whether the spec that is being replaced has yet to show that it works.
     fn is_previous_update_unproven(&self) -> bool {
         let rollout = &self.before.rollout;
-        let was_never_up = self.findings.never_up.contains(&self.before.id.name) || rollout.is_untried;
-        let is_undecided = rollout.on_trial && !self.has_previous_update_passed();
+        let was_never_up = self.findings.never_up.contains(&self.before.id.name) || rollout.is_untried();
+        let is_undecided = rollout.is_on_trial() && !self.has_previous_update_passed();
         was_never_up || is_undecided || self.state.has_outdated_tasks(self.before)
     }
 
@@ -124,7 +110,7 @@ impl SpecChange<'_> {
         if !self.findings.supports_health_repairs || self.keeps_task_spec() {
             return false;
         }
-        let was_scaled_to_zero = self.before.rollout.has_worked && self.before.replicas() == Some(0);
+        let was_scaled_to_zero = self.before.rollout.has_worked() && self.before.replicas() == Some(0);
         let scales_to_zero = self.before.replicas_with_spec(self.spec) == Some(0);
         let works_now = target.is_some_and(|target| self.has_task_up(target)) && !self.is_previous_update_unproven();
         was_scaled_to_zero || scales_to_zero && works_now
@@ -136,7 +122,7 @@ impl SpecChange<'_> {
             return false;
         }
         let replaces_tasks = !self.keeps_task_spec() || self.state.has_outdated_tasks(self.before);
-        self.before.rollout.on_trial || begins_at_zero || replaces_tasks && self.has_task_up(target)
+        self.before.rollout.is_on_trial() || begins_at_zero || replaces_tasks && self.has_task_up(target)
     }
 
     /// Whether a canary hold would hold anything back. It would not if the canaries are all the replicas, or if the
@@ -157,7 +143,7 @@ impl SpecChange<'_> {
         let begins_update = self.findings.supports_convergence && !self.keeps_task_spec();
         let is_serving = self.state.serves_port_of(id, self.spec) && !self.state.has_completed(id);
         let continues_update = self.keeps_task_spec() || self.is_previous_update_unproven();
-        begins_update && is_serving || continues_update && self.before.rollout.replaces_server
+        begins_update && is_serving || continues_update && self.before.rollout.replaces_server()
     }
 
     /// A new task spec starts without retries. Applying a failed one again counts as a user's retry.
@@ -181,6 +167,14 @@ impl Edit<'_> {
             return Rollout::default();
         }
         SpecChange { state: self.state, now: self.at, before, spec, findings }.next_rollout()
+    }
+
+    /// Stores the service with its rollout state after the transition.
+    pub(super) fn edit_rollout(&mut self, id: &ServiceId, transition: impl FnOnce(&mut Rollout)) {
+        let Some(service) = self.state.services.get(id) else { return };
+        let mut next = Service::clone(service);
+        transition(&mut next.rollout);
+        self.put_service(next);
     }
 
     pub(super) fn change_rollout(
@@ -214,17 +208,15 @@ impl Edit<'_> {
 
     /// Pauses the rollout. If it is already paused, the first user stays on record as the one to ask.
     fn pause_rollout(&mut self, id: &ServiceId, by: &str) {
-        let Some(service) = self.state.services.get(id).filter(|service| service.rollout.paused.is_none()) else {
+        if self.state.services.get(id).is_none_or(|service| service.rollout.paused.is_some()) {
             return;
-        };
-        let paused = Some(Paused { by: by.to_owned(), at: self.at });
-        let rollout = Rollout { paused, ..service.rollout.clone() };
-        self.put_service(Service { rollout, ..Service::clone(service) });
+        }
+        let paused = Paused { by: by.to_owned(), at: self.at };
+        self.edit_rollout(id, |rollout| rollout.paused = Some(paused));
         self.emit_service(Action::Pause, id, || format!("{by} paused the rollout of {id}"));
     }
 
-    /// Puts a failed update on hold. The hold is stored as that of a canary update without canaries, because a pause
-    /// would also hold back a corrected file.
+    /// Puts a failed update on hold.
     pub(super) fn hold_update(
         &mut self,
         id: &ServiceId,
@@ -232,15 +224,11 @@ impl Edit<'_> {
         awaited_peers: &BTreeSet<ServiceName>,
     ) {
         let Some(service) = self.state.services.get(id).filter(|service| !service.is_held_as_failed()) else { return };
-        let rollout = Rollout {
-            canary: true,
-            canary_failed: service.spec.canary > 0,
-            failure: failure.cloned(),
-            retries: Retries { awaited_peers: awaited_peers.clone(), ..service.rollout.retries.clone() },
-            retries_on_apply: self.state.controllers_support(FALLBACK),
-            ..service.rollout.clone()
-        };
-        self.put_service(Service { rollout, ..Service::clone(service) });
+        let canaries = service.spec.canary;
+        let retries_on_apply = self.state.controllers_support(FALLBACK);
+        self.edit_rollout(id, |rollout| {
+            rollout.hold_as_failed(canaries, failure.cloned(), awaited_peers.clone(), retries_on_apply);
+        });
         match failure {
             Some(cause) => {
                 let message = format!("{id} runs its earlier version again, because its update has failed");
@@ -252,16 +240,14 @@ impl Edit<'_> {
         }
     }
 
-    /// Marks the updates that the command has begun as rollbacks. They get no canary hold, because an earlier revision
-    /// has had its canaries.
+    /// Marks the updates that the command has begun as rollbacks.
     pub(super) fn mark_as_rollback(&mut self, stack: &StackSpec) {
         for name in stack.services.keys() {
             let id = ServiceId::new(stack.name.clone(), name.clone());
             if let Some(service) = self.state.services.get(&id)
                 && service.version == self.version
             {
-                let rollout = Rollout { canary: false, is_rollback: true, ..service.rollout.clone() };
-                self.put_service(Service { rollout, ..Service::clone(service) });
+                self.edit_rollout(&id, Rollout::mark_as_rollback);
             }
         }
     }
@@ -271,9 +257,8 @@ impl Edit<'_> {
         for name in stack.services.keys() {
             let id = ServiceId::new(stack.name.clone(), name.clone());
             let Some(service) = self.state.services.get(&id) else { continue };
-            if !service.rollout.is_forced && self.has_unfinished_update(service) {
-                let rollout = Rollout { is_forced: true, ..service.rollout.clone() };
-                self.put_service(Service { rollout, ..Service::clone(service) });
+            if !service.rollout.is_forced() && self.has_unfinished_update(service) {
+                self.edit_rollout(&id, Rollout::mark_as_forced);
             }
         }
     }
@@ -309,19 +294,10 @@ impl Edit<'_> {
     }
 }
 
-/// The service's rollout after its hold has ended. A paused or failed update continues only to its canary hold, and
-/// waits there again.
+/// The service's rollout after its pause or hold has ended.
 fn resumed_rollout(service: &Service) -> Rollout {
-    let rollout = &service.rollout;
-    let was_paused = rollout.paused.is_some();
-    // A service without more replicas than canaries is updated without a hold.
     let has_replicas_beyond_canaries = service.replicas().is_none_or(|count| count > service.spec.canary);
-    let retries_canaries = rollout.canary_failed && (rollout.failure.is_none() || has_replicas_beyond_canaries);
-    Rollout {
-        paused: None,
-        canary: rollout.canary && (was_paused || retries_canaries),
-        canary_failed: rollout.canary_failed && was_paused,
-        failure: None,
-        ..rollout.clone()
-    }
+    let mut rollout = service.rollout.clone();
+    rollout.resume(has_replicas_beyond_canaries);
+    rollout
 }

@@ -299,7 +299,7 @@ impl Edit<'_> {
             let service = Service { runs: self.next_runs(None, spec), ..service };
             return Some((service, format!("{id} is created")));
         };
-        let is_retry = before.rollout.retries_on_apply && before.is_held_as_failed();
+        let is_retry = before.is_retried_on_apply();
         let is_unchanged = before.spec == *spec && !before.removing && !before.stopped;
         if is_unchanged && !is_retry {
             return None;
@@ -317,7 +317,9 @@ impl Edit<'_> {
             next.specs.entry(next.spec_version).or_insert_with(|| Arc::new(spec.task.clone()));
         }
         next.rollout = self.next_rollout(before, spec, findings);
-        next.rollout.canary_failed &= !is_retry;
+        if is_retry {
+            next.rollout.retry_canaries();
+        }
         next.runs = self.next_runs(Some(before), spec);
         next.put_spec(spec.clone());
         self.state.record_earlier_routes(before, &mut next);

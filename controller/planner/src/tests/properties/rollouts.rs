@@ -111,7 +111,7 @@ proptest! {
                 Step::Advance(millis) => world.advance(Duration::from_millis(millis)),
                 Step::Act(action) => {
                     act(&mut world, action);
-                    is_past_canary |= !service(&world).rollout.canary;
+                    is_past_canary |= !service(&world).rollout.stops_after_canaries();
                 }
             }
             let up = world.view("web").expect("it is there").up;

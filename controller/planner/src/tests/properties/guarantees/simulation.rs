@@ -23,7 +23,10 @@ use super::{
     hosts::{BAD_NODE, Container, Hosts, PROJECT},
     programs::{App, Process, Program},
 };
-use crate::{VolumeGroup, world::{MAX_PASSES, World}};
+use crate::{
+    VolumeGroup,
+    world::{MAX_PASSES, World},
+};
 
 const MAX_ROUNDS: usize = 200;
 const QUIET_SECONDS: u64 = 3600;
