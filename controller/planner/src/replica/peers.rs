@@ -9,8 +9,7 @@ use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
     cause::Cause,
     id::{ServiceId, ServiceName},
-    spec::RestartCondition,
-    task::{Task, TaskState},
+    task::Task,
 };
 
 use super::{
@@ -23,8 +22,8 @@ use super::{
 };
 use crate::clock::Clock;
 
-/// How long a new service, a dependency or an undeclared migration may be unusable after it is up, if it has no probe
-/// that would show that.
+/// How long a new service or a dependency may be unusable after it is up, if it has no probe that would show that. An
+/// example is a database that an apply adds, and that takes 20 s to initialize.
 const START_WITHOUT_PROBE: Duration = Duration::from_secs(30);
 
 /// Limits the wait for a service that never finishes. With the default backoff, these take about five minutes.
@@ -37,7 +36,8 @@ enum PeerProgress {
     Unusable,
     /// The peer is being replaced, or is running to completion.
     Updating,
-    /// The peer is up, and will count as usable this soon.
+    /// The peer is up, and will count as usable this soon. Each peer causes only one retry, which must not be spent on
+    /// a peer that exits again after a moment, such as an API whose own database is still starting.
     Settling(Reverse<Duration>),
     /// The peer has been usable for this long.
     Finished(Duration),
@@ -153,12 +153,8 @@ struct PeerContext<'a> {
     peer: &'a Service,
     /// The peer's own update is on hold, or has failed after its attempts.
     is_stuck: bool,
-    /// The peer is a dependency, or was changed with the service or later.
-    is_related: bool,
     /// The peer is a job, or a service waits for its completion. Any other peer is up when it runs.
     runs_to_completion: bool,
-    /// Nothing waits for such a peer to end, but its completion still causes a retry.
-    may_be_migration: bool,
     /// Without a probe, the peer gets [`START_WITHOUT_PROBE`] before it counts as usable.
     may_start_slowly: bool,
 }
@@ -170,15 +166,12 @@ impl<'a> PeerContext<'a> {
         let is_dependency = service.spec.depends_on.contains_key(&peer.id.name);
         let is_related = is_dependency || peer.spec_version >= service.spec_version;
         let is_new = is_related && peer.rollout.earlier.is_none();
-        let may_be_migration = is_related && appears_to_run_once(state, peer);
         Self {
             peer,
             is_stuck: peer.rollout.is_held() || has_failed,
-            is_related,
             runs_to_completion: is_related && (peer.spec.is_job() || state.runs_to_completion(&peer.id)),
-            may_be_migration,
             // Only an update can be given up too early. A first deployment just keeps restarting.
-            may_start_slowly: service.rollout.earlier.is_some() && (is_dependency || is_new || may_be_migration),
+            may_start_slowly: service.rollout.earlier.is_some() && (is_dependency || is_new),
         }
     }
 
@@ -210,24 +203,13 @@ impl<'a> PeerContext<'a> {
         };
         if is_unconfirmed && self.runs_to_completion && !listens {
             PeerProgress::Updating
-        } else if *age < settling_time && (self.is_related || !listens_nowhere) {
+        } else if *age < settling_time {
             PeerProgress::Settling(Reverse(settling_time - *age))
-        } else if is_unconfirmed && (listens_nowhere || self.may_be_migration && !listens) {
+        } else if is_unconfirmed && listens_nowhere {
             PeerProgress::Unusable
         } else {
             PeerProgress::Finished(age.saturating_sub(settling_time))
         }
-    }
-}
-
-/// Whether the peer seems to run to completion, like a migration. A worker may have the same restart policy, but has
-/// never completed, and had to be stopped for its updates.
-fn appears_to_run_once(state: &ClusterState, peer: &Service) -> bool {
-    let was_stopped = |task: &Arc<Task>| task.status.state == TaskState::Shutdown && task.status.started.is_some();
-    match peer.spec.restart.condition {
-        RestartCondition::Never => !state.tasks_of(&peer.id).any(was_stopped),
-        RestartCondition::OnFailure => state.has_completed(&peer.id),
-        RestartCondition::Always => state.tasks_of(&peer.id).any(|task| state.finishes_by_default(peer, task)),
     }
 }
 
