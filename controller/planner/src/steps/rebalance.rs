@@ -25,6 +25,7 @@ use crate::{
     clock::Clock,
     locality::placement::{self, is_schedulable},
     policy::budget::Disruption,
+    replica::fallback,
     scheduler::{Requirements, Spread, movable::reason_to_stay},
 };
 
@@ -75,7 +76,13 @@ fn finish_requests(builder: &mut PlanBuilder, unfinished: &BTreeSet<&ServiceId>)
     let mut finished = Vec::new();
     for service in builder.state.services.values() {
         let is_due = service.rebalance.is_some() && !unfinished.contains(&service.id);
-        if is_due && (reason_to_stay(&builder.state, service).is_some() || builder.is_in_desired_state(service)) {
+        if !is_due {
+            continue;
+        }
+        // The update of a service without replicas stays unfinished until it gets some, but nothing is left to move.
+        let has_nothing_to_move =
+            fallback::awaits_replicas(service) || reason_to_stay(&builder.state, service).is_some();
+        if has_nothing_to_move || builder.is_in_desired_state(service) {
             finished.push(service.id.clone());
         }
     }
