@@ -17,7 +17,6 @@ use crate::{
     layer::is_left_out,
     listing::{Listing, join},
     merge::database_siblings,
-    messages::FILES_PER_MESSAGE,
     remote::Remote,
     tree::Tree,
 };
@@ -26,6 +25,7 @@ use crate::{
 const MAX_BYTES_FOR_NOTE: u64 = 100 << 20;
 /// The comparison ends at the first difference, so one request reads about this much.
 const BYTES_PER_REQUEST: u64 = 1 << 20;
+const FILES_PER_REQUEST: usize = 500;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Comparison {
@@ -122,7 +122,7 @@ async fn find_difference(
     let checkout = Tree::at(source).map_err(unreadable(source))?;
     while files.first().is_some_and(|(size, _)| *size <= limit) {
         let (mut batch, mut bytes) = (BTreeSet::new(), 0);
-        while batch.len() < FILES_PER_MESSAGE
+        while batch.len() < FILES_PER_REQUEST
             && let Some((size, path)) = files.pop_first()
         {
             batch.insert(path);

@@ -20,6 +20,8 @@ pub enum Error {
     Read { path: PathBuf, source: io::Error },
     #[error("cannot fetch {}: {source}", path.display())]
     Fetch { path: PathBuf, source: io::Error },
+    #[error("the node has sent a file that was not requested")]
+    UnrequestedData,
     #[error("{}", .0.message())]
     Node(#[from] tonic::Status),
     #[error(transparent)]

@@ -5,23 +5,23 @@
 //! The stored directory does not change.
 
 pub mod abandoned;
+mod incoming;
 
 use std::{
-    collections::BTreeSet,
-    ffi::OsStr,
-    fs::{self, File, Permissions},
-    io::{self, Read, Seek},
-    os::unix::{ffi::OsStrExt, fs::PermissionsExt},
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, Permissions},
+    io,
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
 use nix::{
-    fcntl::{OFlag, openat, renameat},
     sys::stat::{Mode, mkdirat},
-    unistd::{UnlinkatFlags, symlinkat, unlinkat},
+    unistd::{UnlinkatFlags, unlinkat},
 };
 use roster_archive::fd;
 
+use self::incoming::Incoming;
 use crate::{
     error::Error,
     history::{Fetched, FetchedFile, Repository},
@@ -72,10 +72,12 @@ pub async fn written_files<E: From<Error>>(
 pub async fn save_replaced(remote: &Remote<'_>, from: &Path, project: &Path, path: &Path) -> Result<(), Error> {
     let tree = Tree::open(project, REPLACED_DIRECTORY.as_ref())?;
     if tree.find(path)?.is_none() {
-        let incoming = Incoming::new(&tree, path, 0);
-        let entry = incoming.receive(remote, from, None).await?;
-        entry.ok_or_else(|| unwritable(from)(io::Error::other("it has just been deleted")))?;
-        incoming.finish()?;
+        let mut incoming = Incoming::new(&tree);
+        let received = incoming.receive(remote, [(from.to_owned(), path.to_owned())].into(), &Listing::new()).await?;
+        if received.is_empty() {
+            return Err(unwritable(from)(io::Error::other("it has just been deleted")));
+        }
+        incoming.rename(path)?;
         fs::write(project.join(REPLACED_DIRECTORY).join(".gitignore"), "*\n")?;
     }
     Ok(())
@@ -206,14 +208,17 @@ impl Fetch {
         remote: &Remote<'_>,
         fetched: &mut Fetched,
     ) -> Result<Vec<PathBuf>, Error> {
-        let (mut incoming, mut received) = (Vec::new(), Listing::new());
+        let mut destinations = BTreeMap::new();
+        let mut parents = BTreeSet::new();
         for (path, _) in self.actions.iter().filter(|(_, action)| matches!(action, Action::Add | Action::Replace)) {
-            self.create_directories(path, checkout).map_err(unwritable(path))?;
-            let file = Incoming::new(checkout, path, incoming.len());
-            let entry = file.receive(remote, path, self.local.get(path)).await?;
-            received.insert(path.clone(), entry.unwrap_or_else(Entry::deleted));
-            incoming.push(file);
+            if parents.insert(path.parent()) {
+                self.create_directories(path, checkout).map_err(unwritable(path))?;
+            }
+            destinations.insert(path.clone(), path.clone());
         }
+        let mut received = Listing::from_iter(destinations.keys().map(|path| (path.clone(), Entry::deleted())));
+        let mut incoming = Incoming::new(checkout);
+        received.extend(incoming.receive(remote, destinations, &self.local).await?);
         let changed = self.changed_databases(&received, remote).await?;
         let skipped = Vec::from_iter(self.actions.keys().filter(|path| changed.contains(&database(path))).cloned());
         self.actions.retain(|path, _| !changed.contains(&database(path)));
@@ -224,10 +229,9 @@ impl Fetch {
             self.delete(path, checkout).map_err(unwritable(path))?;
             fetched.remove(path);
         }
-        for file in incoming.iter().filter(|file| self.actions.contains_key(&file.path)) {
-            let path = &file.path;
-            self.require_unchanged(path, checkout).and_then(|()| file.finish()).map_err(unwritable(path))?;
-            fetched.insert(path, received[path].clone(), self.recorded.get(path));
+        for (path, entry) in received.into_iter().filter(|(path, _)| self.actions.contains_key(path)) {
+            self.require_unchanged(&path, checkout).and_then(|()| incoming.rename(&path)).map_err(unwritable(&path))?;
+            fetched.insert(&path, entry, self.recorded.get(&path));
         }
         Ok(skipped)
     }
@@ -296,65 +300,4 @@ fn common_version<'a>(
 
 fn unwritable(path: &Path) -> impl Fn(io::Error) -> Error {
     move |source| Error::Fetch { path: path.to_owned(), source }
-}
-
-/// A temporary file beside `path`, which is removed unless it is finished. It is not kept open, because there are many.
-struct Incoming<'a> {
-    tree: &'a Tree,
-    path: PathBuf,
-    name: PathBuf,
-}
-
-impl<'a> Incoming<'a> {
-    fn new(tree: &'a Tree, path: &Path, number: usize) -> Self {
-        Self { tree, path: path.to_owned(), name: format!("{INCOMING_PREFIX}{}-{number}", std::process::id()).into() }
-    }
-
-    /// The file gets the mode of `local`. `None` if the node no longer has it.
-    async fn receive(&self, remote: &Remote<'_>, from: &Path, local: Option<&Entry>) -> Result<Option<Entry>, Error> {
-        let receive = async {
-            let (directory, _) = self.tree.parent(&self.path)?;
-            let flags = OFlag::O_RDWR | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
-            let mut file = File::from(
-                openat(&directory, &self.name, flags, Mode::S_IRUSR | Mode::S_IWUSR).map_err(io::Error::from)?,
-            );
-            let Some(theirs) = remote.read(from, &mut file).await? else { return Ok(None) };
-            let mode =
-                local.filter(|entry| !entry.is_symlink()).map_or(theirs.mode & 0o777 | 0o400, |entry| entry.mode);
-            Ok(Some(self.complete(&directory, file, Entry { mode, ..theirs })?))
-        };
-        receive.await.map_err(|error| match error {
-            Error::Io(source) => unwritable(&self.path)(source),
-            error => error,
-        })
-    }
-
-    fn complete(&self, directory: &File, mut file: File, entry: Entry) -> io::Result<Entry> {
-        file.rewind()?;
-        if entry.is_symlink() {
-            let mut target = Vec::new();
-            file.read_to_end(&mut target)?;
-            unlinkat(directory, &self.name, UnlinkatFlags::NoRemoveDir)?;
-            symlinkat(OsStr::from_bytes(&target), directory, &self.name)?;
-            return Ok(entry);
-        }
-        file.set_permissions(Permissions::from_mode(entry.mode))?;
-        // After a power failure, the next apply would take a truncated file for an edit.
-        file.sync_data()?;
-        Entry::file(file, entry.mode)
-    }
-
-    fn finish(&self) -> io::Result<()> {
-        let (directory, name) = self.tree.parent(&self.path)?;
-        Ok(renameat(&directory, &self.name, &directory, &name)?)
-    }
-}
-
-impl Drop for Incoming<'_> {
-    fn drop(&mut self) {
-        // A finished file no longer has this name.
-        if let Ok((directory, _)) = self.tree.parent(&self.path) {
-            _ = unlinkat(directory, &self.name, UnlinkatFlags::NoRemoveDir);
-        }
-    }
 }

@@ -26,6 +26,7 @@ pub mod remote;
 pub mod serve;
 #[cfg(target_os = "linux")]
 pub mod stored;
+mod sync_batch;
 #[cfg(all(test, target_os = "linux"))]
 mod tests;
 pub mod tree;

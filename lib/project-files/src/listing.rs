@@ -79,6 +79,10 @@ impl Entry {
         self.fingerprint.starts_with(SYMLINK)
     }
 
+    pub fn is_regular_file(&self) -> bool {
+        !self.is_directory() && !self.is_symlink() && !self.is_special()
+    }
+
     pub(crate) fn is_special(&self) -> bool {
         self.fingerprint == SPECIAL
     }

@@ -11,8 +11,26 @@ use roster_proto::wire::ProjectFile;
 
 use crate::listing::{Entry, Listing};
 
-/// Keeps a message below gRPC's limit of 4 MiB, even with the longest paths.
-pub(crate) const FILES_PER_MESSAGE: usize = 500;
+/// Keeps a list of files well below gRPC's limit of 4 MiB for a message.
+const LIST_BYTES_PER_MESSAGE: usize = 1 << 20;
+/// An upper bound for the encoded size of a file, without its path and fingerprint.
+const FILE_OVERHEAD: usize = 32;
+
+/// Divides the files into lists that each fit into one message.
+pub(crate) fn batches(files: impl IntoIterator<Item = ProjectFile>) -> impl Iterator<Item = Vec<ProjectFile>> {
+    let mut files = files.into_iter();
+    std::iter::from_fn(move || {
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        while bytes < LIST_BYTES_PER_MESSAGE
+            && let Some(file) = files.next()
+        {
+            bytes += FILE_OVERHEAD + file.path.len() + file.fingerprint.len();
+            batch.push(file);
+        }
+        if batch.is_empty() { None } else { Some(batch) }
+    })
+}
 
 pub(crate) fn encode_path(path: &Path) -> ProjectFile {
     ProjectFile { path: path.as_os_str().as_bytes().to_vec().into(), ..ProjectFile::default() }

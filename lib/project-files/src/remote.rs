@@ -3,19 +3,21 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Debug,
-    io::Write,
     os::unix::ffi::OsStringExt,
     path::{Path, PathBuf},
 };
 
-use futures::{TryStreamExt, stream::LocalBoxStream};
+use futures::{
+    StreamExt, TryStreamExt,
+    stream::{self, LocalBoxStream},
+};
 use roster_proto::wire::{ProjectFile, ProjectFilesRequest, ProjectFilesResponse, project_files_request::Operation};
 use tonic::Status;
 
 use crate::{
     error::Error,
-    listing::{Entry, Listing, Record, Records, join},
-    messages::{FILES_PER_MESSAGE, decode, decode_all, decode_path, encode, encode_path},
+    listing::{Listing, Record, Records, join},
+    messages::{batches, decode, decode_all, decode_path, encode, encode_path},
 };
 
 /// The directory of a volume with the containers' versions that merges have replaced.
@@ -53,8 +55,8 @@ impl Remote<'_> {
 
     async fn in_batches(&self, operation: Operation, files: Vec<ProjectFile>) -> Result<Vec<ProjectFile>, Error> {
         let mut found = Vec::new();
-        for batch in files.chunks(FILES_PER_MESSAGE) {
-            found.extend(self.collect(operation, batch.to_vec()).await?.files);
+        for batch in batches(files) {
+            found.extend(self.collect(operation, batch).await?.files);
         }
         Ok(found)
     }
@@ -126,14 +128,9 @@ impl Remote<'_> {
         self.collect(Operation::SetUntracked, encode_paths(directories)).await.map(drop)
     }
 
-    /// Writes a file's content or a symlink's target. `None` if it no longer exists.
-    pub(crate) async fn read(&self, path: &Path, to: &mut impl Write) -> Result<Option<Entry>, Error> {
-        let (mut responses, mut found) = (self.call(Operation::Read, vec![encode_path(path)]), Listing::new());
-        while let Some(response) = responses.try_next().await? {
-            to.write_all(&response.data)?;
-            found.extend(decode_all(response.files)?);
-        }
-        Ok(found.remove(path))
+    /// Streams the contents of those files that still exist. A response with a file begins that file's data.
+    pub(crate) fn read(&self, paths: &BTreeSet<PathBuf>) -> LocalBoxStream<'_, Result<ProjectFilesResponse, Status>> {
+        stream::iter(batches(encode_paths(paths))).flat_map(|batch| self.call(Operation::Read, batch)).boxed_local()
     }
 }
 

@@ -13,7 +13,7 @@ use tar::EntryType;
 
 use crate::{
     listing::{Entry, Listing, Record},
-    messages::{FILES_PER_MESSAGE, decode_all, decode_path, encode},
+    messages::{batches, decode_all, decode_path, encode},
     stored::StoredDirectory,
     tree::Tree,
 };
@@ -41,7 +41,10 @@ pub fn stored_directory(volume: &Path, request: ProjectFilesRequest, send: Sende
         Operation::Inspect => send_listing(&Tree::open(volume, &subpath)?.entries(&paths)?, send),
         Operation::Scan => send_listing(&open()?.scan(&paths)?, send),
         Operation::Verify => send(ProjectFilesResponse { is_as_sent: open()?.is_as_sent()?, ..Default::default() }),
-        Operation::Read => read(&Tree::open(volume, &subpath)?, paths.first().ok_or_else(unsupported)?, send),
+        Operation::Read => {
+            let tree = Tree::open(volume, &subpath)?;
+            paths.iter().try_for_each(|path| read(&tree, path, send))
+        }
         Operation::Keep => open()?.keep(&decode_all(request.files)?),
         Operation::Allow => open()?.allow(decode_all(request.files)?),
         Operation::SetUntracked => open()?.set_untracked(&paths),
@@ -82,33 +85,28 @@ fn send_listing(listing: &Listing, send: Sender<'_>) -> io::Result<()> {
 }
 
 fn send_files(files: impl IntoIterator<Item = ProjectFile>, send: Sender<'_>) -> io::Result<()> {
-    let mut files = files.into_iter().peekable();
-    while files.peek().is_some() {
-        send(ProjectFilesResponse { files: files.by_ref().take(FILES_PER_MESSAGE).collect(), ..Default::default() })?;
-    }
-    Ok(())
+    batches(files).try_for_each(|files| send(ProjectFilesResponse { files, ..Default::default() }))
 }
 
 /// Sends nothing if the file no longer exists.
 fn read(tree: &Tree, path: &Path, send: Sender<'_>) -> io::Result<()> {
     let Some(node) = tree.find(path)? else { return Ok(()) };
     let Some(metadata) = node.entry(Xattrs::None)? else { return Ok(()) };
-    let data = |bytes: Vec<u8>| ProjectFilesResponse { data: bytes.into(), ..Default::default() };
+    let response = |files, data: Vec<u8>| ProjectFilesResponse { files, data: data.into(), ..Default::default() };
     match metadata.kind {
-        EntryType::Symlink => {
-            send_files([encode(path, &Entry::symlink(&metadata.link))], send)?;
-            send(data(metadata.link))
-        }
+        EntryType::Symlink => send(response(vec![encode(path, &Entry::symlink(&metadata.link))], metadata.link)),
         EntryType::Regular => {
-            send_files([encode(path, &Entry::unread(metadata.mode))], send)?;
+            // Only the first response names the file.
+            let mut files = vec![encode(path, &Entry::unread(metadata.mode))];
             // A log may grow faster than it is sent.
             let mut file = node.open(OFlag::empty())?.take(node.size());
             loop {
-                let mut bytes = Vec::new();
-                if file.by_ref().take(BYTES_PER_MESSAGE).read_to_end(&mut bytes)? == 0 {
+                let mut data = Vec::new();
+                let length = file.by_ref().take(BYTES_PER_MESSAGE).read_to_end(&mut data)?;
+                send(response(std::mem::take(&mut files), data))?;
+                if (length as u64) < BYTES_PER_MESSAGE {
                     return Ok(());
                 }
-                send(data(bytes))?;
             }
         }
         _ => Ok(()),

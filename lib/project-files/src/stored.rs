@@ -6,33 +6,34 @@
 //! ```text
 //! VOLUME/files       what containers mount, or a path inside it
 //! VOLUME/sent.json   the files as they were last merged
-//! VOLUME/incoming    the file that is being written
+//! VOLUME/incoming    the files that a merge is about to move into place
 //! VOLUME/replaced    for the time of each merge, the containers' versions that it has replaced
 //! ```
 
 mod interrupted;
 mod replaced;
 mod scan;
+mod staging;
 
 use std::{
     collections::BTreeSet,
     fs::{self, File, Permissions},
     io,
-    os::unix::fs::{MetadataExt, PermissionsExt, fchown, lchown, symlink},
+    os::unix::fs::{MetadataExt, PermissionsExt, fchown, lchown},
     path::{Path, PathBuf},
-    time::SystemTime,
 };
 
 use jiff::Timestamp;
 use nix::{
     errno::Errno,
-    fcntl::{OFlag, renameat},
+    fcntl::{AT_FDCWD, OFlag, renameat},
     sys::stat::{SFlag, lstat},
     unistd::{UnlinkatFlags, syncfs, unlinkat},
 };
 use roster_archive::fd;
 use roster_model::spec::sent_files::{ONE_OFF_PREFIX, STORED_ENTRY, VolumeFiles};
 
+use self::staging::Staging;
 use crate::{
     listing::{Entry, Listing, Record, Records, has_content, join, key},
     manifest::{self, Manifest},
@@ -185,10 +186,27 @@ impl StoredDirectory {
                 self.delete(path)?;
             }
         }
+        let mut staging = Staging::create(&self.volume, source)?;
+        let written = self.write_all(actions, wanted, source, &mut staging);
+        // The copies are removed after an error too, because they may have filled the disk.
+        written.and(staging.remove())
+    }
+
+    /// Carries out the actions that remain after the deletions.
+    fn write_all(
+        &mut self,
+        actions: &Actions,
+        wanted: &Listing,
+        source: &Path,
+        staging: &mut Staging<'_>,
+    ) -> io::Result<()> {
+        let written = actions.iter().filter(|(_, action)| matches!(action, Action::Add | Action::Replace));
+        let files = written.map(|(path, _)| path).filter(|path| wanted[*path].is_regular_file());
+        staging.copy_files(&Vec::from_iter(files))?;
         for (path, action) in actions {
             let in_volume = join(&self.subpath, path);
             match action {
-                Action::Add | Action::Replace => self.write(path, &wanted[path], source)?,
+                Action::Add | Action::Replace => self.write(path, &wanted[path], source, staging)?,
                 Action::SetMode => {
                     self.set_mode(path, &wanted[path])?;
                     self.manifest.set_mode(&in_volume, &wanted[path]);
@@ -267,35 +285,16 @@ impl StoredDirectory {
     }
 
     /// Creates or replaces one file or directory. A replacement keeps the owner.
-    fn write(&mut self, path: &Path, entry: &Entry, source: &Path) -> io::Result<()> {
+    fn write(&mut self, path: &Path, entry: &Entry, source: &Path, staging: &mut Staging<'_>) -> io::Result<()> {
         if let Some(parent) = path.parent()
             && self.tree.find(parent)?.is_none()
         {
             // A container has deleted the directory.
             let mode = fs::symlink_metadata(join(source, parent))?.mode() & 0o7777;
-            self.write(parent, &Entry::directory(mode), source)?;
+            self.write(parent, &Entry::directory(mode), source, staging)?;
         }
-        let (volume, incoming, from) = (File::open(&self.volume)?, self.volume.join(INCOMING), join(source, path));
-        if fs::symlink_metadata(&incoming).is_ok() {
-            roster_archive::remove::remove(&volume, &incoming)?;
-        }
+        let incoming = staging.take(path, entry)?;
         let replaced = self.tree.find(path)?;
-        if entry.is_directory() {
-            fs::create_dir(&incoming)?;
-        } else if entry.is_symlink() {
-            symlink(fs::read_link(from)?, &incoming)?;
-        } else if entry.is_special() {
-            return Err(io::Error::other(format!("{path:?} in the image is not a file, directory or symlink")));
-        } else {
-            let mut file = File::create_new(&incoming)?;
-            io::copy(&mut File::open(from)?, &mut file)?;
-            // The kernel's own timestamps are coarse, so a container's first write might get the same one.
-            file.set_modified(SystemTime::now())?;
-            // After a power failure, a truncated replacement would count as written by a container.
-            if replaced.is_some() {
-                file.sync_data()?;
-            }
-        }
         let (uid, gid) = match &replaced {
             Some(node) => (node.stat.st_uid, node.stat.st_gid),
             None => self.new_owner(path, source)?,
@@ -311,7 +310,7 @@ impl StoredDirectory {
             Some(_) if entry.is_directory() => unlinkat(&parent, &name, UnlinkatFlags::NoRemoveDir)?,
             _ => {}
         }
-        renameat(&volume, INCOMING, &parent, &name)?;
+        renameat(AT_FDCWD, &incoming, &parent, &name)?;
         let in_volume = join(&self.subpath, path);
         self.manifest.insert(&in_volume, entry, false);
         if let Some(file) = self.manifest.get_mut(&in_volume) {

@@ -67,17 +67,23 @@ struct Volume(TempDir);
 
 impl Channel for Volume {
     fn call(&self, request: ProjectFilesRequest) -> Responses {
+        self.respond(request, || {})
+    }
+}
+
+impl Volume {
+    /// Calls `after_response` between the node's responses.
+    fn respond(&self, request: ProjectFilesRequest, mut after_response: impl FnMut()) -> Responses {
         let mut responses = Vec::new();
         let mut send = |response| {
             responses.push(Ok(response));
+            after_response();
             Ok(())
         };
         serve::stored_directory(self.0.path(), request, &mut send).unwrap();
         stream::iter(responses).boxed_local()
     }
-}
 
-impl Volume {
     fn files(&self) -> PathBuf {
         self.0.path().join("files")
     }

@@ -287,3 +287,18 @@ fn a_leftover_with_rows_in_its_log_equals_no_commit() {
     let leftovers = Laptop::with("code=2").plan(&volume, "").1.leftovers;
     assert!(leftovers[Path::new("db")].is_none() && leftovers[Path::new("notebook")].is_some());
 }
+
+#[test]
+fn a_merge_of_many_files_replaces_what_an_interrupted_merge_has_staged() {
+    let files = |version| Vec::from_iter((10..40).map(|number| format!("{number}={version}{number}"))).join(" ");
+    // Release 0.7.0 staged one file, under the name of the directory.
+    for leftover in ["incoming=partial", "incoming/1=partial"] {
+        let (mut laptop, volume) = deployed(&files("old"));
+        create(volume.0.path(), leftover);
+        create(laptop.path(), &files("new"));
+        assert_eq!(laptop.apply(&volume), "");
+        assert_eq!(volume.content(), files("new"));
+        assert!(!volume.0.path().join("incoming").exists());
+        assert!(complete(volume.remote("").is_as_sent()));
+    }
+}

@@ -1,6 +1,7 @@
 use std::{cell::Cell, os::unix::fs::symlink};
 
 use OnConflict::{KeepLocal, Overwrite, Stop};
+use roster_proto::wire::project_files_request::Operation;
 
 use super::*;
 
@@ -166,38 +167,101 @@ fn a_database_is_fetched_and_ignored_together_with_its_log() {
     }
 }
 
-/// A container that writes `files` after a number of requests.
+/// A container that writes `files` after a number of steps. Each file that is read is a step, as is any other request.
 #[derive(Debug)]
 struct Writer<'a> {
     volume: &'a Volume,
     files: &'a str,
-    requests: Cell<i32>,
+    steps: Cell<i32>,
+}
+
+impl Writer<'_> {
+    fn count_step(&self) {
+        if self.steps.replace(self.steps.get() - 1) == 0 {
+            create(&self.volume.files(), self.files);
+        }
+    }
 }
 
 impl Channel for Writer<'_> {
     fn call(&self, request: ProjectFilesRequest) -> Responses {
-        if self.requests.replace(self.requests.get() - 1) == 0 {
-            create(&self.volume.files(), self.files);
-        }
-        self.volume.call(request)
+        self.count_step();
+        let mut files_left = if request.operation() == Operation::Read { request.files.len() } else { 0 };
+        self.volume.respond(request, || {
+            files_left = files_left.saturating_sub(1);
+            if files_left > 0 {
+                self.count_step();
+            }
+        })
     }
 }
 
 #[test]
 fn a_database_that_changes_at_any_point_of_a_fetch_is_skipped_whole() {
-    // The requests are three reads, and two inspections.
-    for (files, last_request) in [("db=2 db-wal=2", 4), ("db-journal=2", 3)] {
-        for request in 2..=last_request {
+    // The steps are three reads, and two inspections.
+    for (files, last_step) in [("db=2 db-wal=2", 4), ("db-journal=2", 3)] {
+        for step in 2..=last_step {
             let (mut laptop, volume) = deployed("code=1");
             create(&volume.files(), "a=1 db=1 db-wal=1");
             let mut plan = laptop.plan_fetch(&volume.remote(""), "", Stop);
-            let writer = Writer { volume: &volume, files, requests: Cell::new(request) };
+            let writer = Writer { volume: &volume, files, steps: Cell::new(step) };
             let (remote, checkout) =
                 (Remote { channel: &writer, ..volume.remote("") }, Tree::at(laptop.path()).unwrap());
             assert_eq!(words(&complete(plan.carry_out(&checkout, &remote, &mut laptop.fetched))), "db db-wal");
             assert_eq!(content(laptop.path()), "a=1 code=1");
         }
     }
+}
+
+/// Counts the requests to a volume.
+#[derive(Debug)]
+struct Counter<'a> {
+    volume: &'a Volume,
+    requests: Cell<usize>,
+}
+
+impl Channel for Counter<'_> {
+    fn call(&self, request: ProjectFilesRequest) -> Responses {
+        self.requests.update(|requests| requests + 1);
+        self.volume.call(request)
+    }
+}
+
+#[test]
+fn the_number_of_requests_does_not_grow_with_the_number_of_files() {
+    let count_requests = |files: usize| {
+        let (mut laptop, volume) = deployed("code=1");
+        for number in 0..files {
+            create(&volume.files(), &format!("out/{}/{number}={number}", number % 7));
+        }
+        // The sizes around that of one message.
+        for size in [0, (256 << 10) - 1, 256 << 10, 600_000] {
+            let text = String::from_iter(('a'..='w').cycle().take(size));
+            fs::write(volume.files().join(format!("size-{size}")), text).unwrap();
+        }
+        symlink("code", volume.files().join("link")).unwrap();
+        let counter = Counter { volume: &volume, requests: Cell::new(0) };
+        let remote = Remote { channel: &counter, ..volume.remote("") };
+        let checkout = Tree::at(laptop.path()).unwrap();
+        let mut plan = laptop.plan_fetch(&remote, "", Stop);
+        assert_eq!(words(&complete(plan.carry_out(&checkout, &remote, &mut laptop.fetched))), "");
+        assert_eq!(content(laptop.path()), volume.content());
+        assert_eq!(fs::read_link(laptop.path().join("link")).unwrap(), Path::new("code"));
+        counter.requests.get()
+    };
+    assert_eq!(count_requests(1_200), count_requests(7));
+}
+
+#[test]
+fn a_file_that_is_deleted_before_it_is_read_is_skipped() {
+    let (mut laptop, volume) = deployed("code=1");
+    create(&volume.files(), "a=1 b=2 c=3");
+    let remote = volume.remote("");
+    let mut plan = laptop.plan_fetch(&remote, "", Stop);
+    fs::remove_file(volume.files().join("b")).unwrap();
+    let checkout = Tree::at(laptop.path()).unwrap();
+    assert_eq!(words(&complete(plan.carry_out(&checkout, &remote, &mut laptop.fetched))), "b");
+    assert_eq!(content(laptop.path()), "a=1 c=3 code=1");
 }
 
 #[test]
