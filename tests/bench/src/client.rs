@@ -19,6 +19,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub struct Client {
     stop: Sender<()>,
     samples: Receiver<Sample>,
+    /// Of the samples that have been received.
+    total: Availability,
 }
 
 #[derive(Debug)]
@@ -64,24 +66,35 @@ impl Client {
                 next += INTERVAL;
             }
         });
-        Self { stop, samples }
+        Self { stop, samples, total: Availability::default() }
+    }
+
+    /// The result of the requests that have ended so far.
+    pub fn read_availability(&mut self) -> Availability {
+        self.total.add(self.samples.try_iter());
+        self.total
     }
 
     /// Stops sending, and waits for the requests in flight.
-    pub fn finish(self) -> Availability {
+    pub fn finish(mut self) -> Availability {
         drop(self.stop);
-        let mut total = Availability::default();
-        for Sample { sent, latency } in self.samples {
-            total.requests += 1;
+        self.total.add(self.samples);
+        self.total
+    }
+}
+
+impl Availability {
+    fn add(&mut self, samples: impl IntoIterator<Item = Sample>) {
+        for Sample { sent, latency } in samples {
+            self.requests += 1;
             match latency {
-                Some(latency) => total.slowest = total.slowest.max(latency),
+                Some(latency) => self.slowest = self.slowest.max(latency),
                 None => {
-                    total.failed += 1;
-                    total.last_failure = total.last_failure.max(Some(sent));
+                    self.failed += 1;
+                    self.last_failure = self.last_failure.max(Some(sent));
                 }
             }
         }
-        total
     }
 }
 

@@ -27,7 +27,6 @@ pub mod logs;
 pub mod orchestrators;
 pub mod outage;
 pub mod overlay;
-pub mod overload;
 pub mod page;
 pub mod plans;
 pub mod ports;

@@ -6,8 +6,8 @@ use clap::Parser;
 use roster_bench::{
     accuracy, churn, cluster_size, clusters, crash_loop, docker_cli, durability, edit, environment, etcd, generators,
     images, logs,
-    orchestrators::{self, System, Workload},
-    outage, overload, page, ports, probes, proxy, recovery,
+    orchestrators::{self, Selection, System, Workload},
+    outage, page, ports, probes, proxy, recovery,
     report::{Aim, Row, print},
     restore, roster, runtimes, sampling, snapshots, subnets, usage_history, volume_moves, wireguard,
 };
@@ -96,12 +96,15 @@ struct Arguments {
     /// The size of the large service in `apply` and `weight`
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=200))]
     replicas: u16,
-    /// The peers in `apply`, `restart`, `weight`, `mistakes`, `correct-updates`, `health` and `redeploy`
+    /// The peers in `apply`, `restart`, `weight`, `mistakes`, `correct-updates`, `health`, `overload` and `redeploy`
     #[arg(long, value_name = "PEER,...", value_enum, value_delimiter = ',', default_values_t = System::PEERS)]
     against: Vec<System>,
     /// Measure this peer in place of Roster in those benchmarks; with --no-peers, it runs alone
     #[arg(long, value_name = "PEER", value_enum)]
     system: Option<System>,
+    /// Run only this case of `mistakes`, `correct-updates`, `health` or `overload`; can be repeated
+    #[arg(long = "case", value_name = "NAME")]
+    cases: Vec<String>,
     /// Run as the observer in a sandbox
     #[arg(long, hide = true)]
     observe: Option<System>,
@@ -120,7 +123,11 @@ fn main() -> ExitCode {
 }
 
 fn bench(arguments: &Arguments) -> Result<(), String> {
-    let workload = Workload { replicas: arguments.replicas.into(), rounds: arguments.rounds.unwrap_or(u16::MAX) };
+    let workload = Workload {
+        replicas: arguments.replicas.into(),
+        rounds: arguments.rounds.unwrap_or(u16::MAX),
+        cases: Selection(&arguments.cases),
+    };
     if let Some(system) = arguments.observe {
         return orchestrators::observe(&arguments.names.concat(), system, workload).map_err(|error| error.to_string());
     }
@@ -162,12 +169,11 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
                 rows
             }
             "update" => on_one_host(update, rounds(ROUNDS))?,
-            "mistakes" | "correct-updates" | "health" | "redeploy" => {
+            "mistakes" | "correct-updates" | "health" | "overload" | "redeploy" => {
                 orchestrators::measure(name, subject, peers, workload, &mut failures)?
             }
             "edit" => with_previous(arguments, edit::measure, rounds(edit::ROUNDS))?,
             "healthcheck" => on_one_host(healthcheck, rounds(ROUNDS))?,
-            "overload" => overload::measure(),
             "container" => runtimes::measure(!arguments.no_peers, rounds(runtimes::SERIES))?,
             "build" => images::build(dockerd(arguments)?.as_ref(), arguments.rounds.map(usize::from))?,
             "pull" => images::pull::measure(dockerd(arguments)?.as_ref(), arguments.rounds.map(usize::from))?,

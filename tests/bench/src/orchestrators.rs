@@ -10,8 +10,10 @@ mod health;
 mod kubernetes;
 mod mistakes;
 mod observer;
+mod overload;
 mod redeploy;
 mod sandbox;
+mod selection;
 mod slow_registry;
 mod slow_requests;
 mod stack;
@@ -23,6 +25,7 @@ mod updates;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use observer::Samples;
 pub use observer::Workload;
+pub use selection::Selection;
 pub use systems::System;
 
 use crate::{
@@ -38,21 +41,23 @@ pub fn measure(
     bench: &str,
     subject: System,
     peers: &[System],
-    workload: Workload,
+    workload: Workload<'_>,
     failures: &mut Vec<String>,
 ) -> Result<Vec<Row>, String> {
     let run = |system: System| {
-        let options = [
+        let mut options = vec![
             bench.to_owned(),
             format!("--observe={}", system.name()),
             format!("--replicas={}", workload.replicas),
             format!("--rounds={}", workload.rounds),
         ];
+        options.extend(workload.cases.0.iter().map(|name| format!("--case={name}")));
         let observed = sandbox::run(&system.software()?, &options).and_then(|json| {
             Ok(match bench {
                 "mistakes" => mistakes::rows(&serde_json::from_str::<Vec<_>>(&json)?),
                 "correct-updates" => correct_updates::rows(&serde_json::from_str(&json)?),
                 "health" => health::rows(&serde_json::from_str::<Vec<_>>(&json)?),
+                "overload" => overload::rows(&serde_json::from_str::<Vec<_>>(&json)?),
                 "redeploy" => {
                     let (updates, stops) = serde_json::from_str(&json)?;
                     [redeploy::rows(updates), slow_requests::rows(stops)].concat()
@@ -82,16 +87,17 @@ pub fn measure(
 }
 
 /// The part that runs in the sandbox. It prints the samples as JSON.
-pub fn observe(bench: &str, system: System, workload: Workload) -> sandbox::Result<()> {
+pub fn observe(bench: &str, system: System, workload: Workload<'_>) -> sandbox::Result<()> {
     sandbox::enter()?;
     eprintln!("bench: {}: {}", system.name(), system.start()?);
     // The clients of services that do not respond keep thousands of connections open.
     let (_, open_files) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, open_files, open_files)?;
     let json = match bench {
-        "mistakes" => serde_json::to_string(&mistakes::measure(system)?),
-        "correct-updates" => serde_json::to_string(&correct_updates::measure(system)?),
-        "health" => serde_json::to_string(&health::measure(system)?),
+        "mistakes" => serde_json::to_string(&mistakes::measure(system, workload.cases)?),
+        "correct-updates" => serde_json::to_string(&correct_updates::measure(system, workload.cases)?),
+        "health" => serde_json::to_string(&health::measure(system, workload.cases)?),
+        "overload" => serde_json::to_string(&overload::measure(system, workload.cases)?),
         "redeploy" => serde_json::to_string(&(redeploy::measure(system)?, slow_requests::measure(system)?)),
         _ => serde_json::to_string(&observer::measure(system, workload)?),
     };

@@ -10,6 +10,8 @@ pub enum Aim {
     Times(f64),
     /// At most this value.
     AtMost(f64),
+    /// At least this value.
+    AtLeast(f64),
     /// No target: the value is only reported.
     Stated,
 }
@@ -51,6 +53,7 @@ impl Row {
         let (aim, met) = match aim {
             Aim::Times(times) => (format!("{}x", (times * 100.0).round() / 100.0), ratio.map(|ratio| ratio >= times)),
             Aim::AtMost(most) => (format!("<= {most} {unit}"), Some(value <= most)),
+            Aim::AtLeast(least) => (format!(">= {least} {unit}"), Some(value >= least)),
             Aim::Stated => ("-".to_owned(), None),
         };
         Self {

@@ -2,8 +2,8 @@
 //!
 //!     limited REQUESTS_A_SECOND [SERVERS [exponential]]
 //!
-//! It listens on port 8080 and serves requests in arrival order. With SERVERS, it is a plain queue in front of that many
-//! servers, whose service times are constant or exponential.
+//! It listens on port 8080, or on the one in the variable `PORT`, and serves requests in arrival order. With SERVERS, it
+//! is a plain queue in front of that many servers, whose service times are constant or exponential.
 
 use std::{
     env,
@@ -70,7 +70,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         let limiter = RateLimiter { every, next: Mutex::new(Instant::now()) };
         Arc::new(move || limiter.take())
     };
-    for connection in TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080))?.incoming() {
+    let port = env::var_os("PORT").map_or(Ok(8080), |port| port.to_string_lossy().parse())?;
+    for connection in TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?.incoming() {
         let (connection, turns) = (connection?, Arc::clone(&turns));
         // A failed connection does not affect the others.
         thread::spawn(move || serve(&connection, &*turns).unwrap_or_else(|error| eprintln!("a connection: {error}")));

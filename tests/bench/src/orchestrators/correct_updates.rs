@@ -11,6 +11,7 @@ use self::cases::{SecondCommand, UPDATES, Update};
 use super::{
     deployment::FIRST_PORT,
     sandbox::Result,
+    selection::Selection,
     stack::{Stack, TIMEOUT, containers},
     systems::System,
     terminal::{self, Exit},
@@ -52,9 +53,10 @@ struct Case {
     transcript: String,
 }
 
-pub(super) fn measure(system: System) -> Result<Results> {
+pub(super) fn measure(system: System, selection: Selection<'_>) -> Result<Results> {
+    let updates = selection.filter(&UPDATES, |update| update.name)?;
     let mut cases = Vec::new();
-    for update in &UPDATES {
+    for &update in &updates {
         for &replicas in update.replicas {
             let stack = Stack::new(FIRST_PORT + 2 * u16::try_from(cases.len())?, replicas);
             cases.push(Case { system, update, replicas, stack, transcript: String::new() });
@@ -64,7 +66,7 @@ pub(super) fn measure(system: System) -> Result<Results> {
     sleep(BEFORE_UPDATE);
     let (outcomes, timings): (Vec<_>, _) = concurrently(&mut cases, Case::measure_update)?.into_iter().unzip();
     let mut outcomes = outcomes.into_iter();
-    let outcomes = UPDATES.iter().filter_map(|update| outcomes.by_ref().take(update.replicas.len()).max()).collect();
+    let outcomes = updates.iter().filter_map(|update| outcomes.by_ref().take(update.replicas.len()).max()).collect();
     Ok(Results { outcomes, timings })
 }
 
@@ -79,7 +81,7 @@ impl Case {
         let client = self.keeps_port().then(|| start_client(self.stack.id, Vec::new()));
         let exit = self.stack.apply(self.system, &mut self.transcript)?;
         let (outcome, text) = self.judge(exit)?;
-        let timing = Timing { availability: client.map(Client::finish), apply: Some(exit) };
+        let timing = Timing { availability: client.map(Client::finish), apply: exit };
         eprintln!("bench: {}: {} with {}: {timing}; {text}", self.system.name(), self.update.name, self.replicas);
         Ok((outcome, timing))
     }

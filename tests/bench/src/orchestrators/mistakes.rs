@@ -14,6 +14,7 @@ use super::{
     deployment::FIRST_PORT,
     observer::until,
     sandbox::Result,
+    selection::Selection,
     systems::{self, System},
     terminal::{self, Exit},
     timing::{self, Timing},
@@ -73,6 +74,8 @@ const NEW: [Mistake; 10] = [
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Outcome {
+    /// Its mistake is one of [`KNOWN`].
+    is_known: bool,
     replicas: usize,
     serves: bool,
     /// The update reported success, but the port accepts no connections. Only Roster's update waits for the port.
@@ -95,11 +98,11 @@ fn with_database(application: &mut Application, variable: &'static str) {
 }
 
 /// The outcomes of the known mistakes, and then those of the new ones.
-pub(super) fn measure(system: System) -> Result<Vec<Outcome>> {
+pub(super) fn measure(system: System, selection: Selection<'_>) -> Result<Vec<Outcome>> {
     fs::create_dir_all("code")?;
     fs::write("code/main", "")?;
     let mut cases = Vec::new();
-    for (name, prepare, mistake) in KNOWN.into_iter().chain(NEW) {
+    for (name, prepare, mistake) in selection.filter(KNOWN.into_iter().chain(NEW), |(name, ..)| name)? {
         for replicas in REPLICAS {
             let mut application = Application::new(FIRST_PORT + u16::try_from(cases.len())?, replicas);
             prepare(&mut application);
@@ -138,13 +141,19 @@ impl Case {
         let exit = self.apply()?;
         sleep(AFTER_UPDATE.saturating_sub(exit.elapsed));
         let result = self.request();
-        let timing = Timing { availability: Some(client.finish()), apply: Some(exit) };
+        let timing = Timing { availability: Some(client.finish()), apply: exit };
         let replicas = self.application.replicas;
         let text = result.as_ref().map_or_else(ToString::to_string, |()| "serves".to_owned());
         eprintln!("bench: {}: {} with {replicas}: {timing}; {text}", self.system.name(), self.name);
         let is_closed = result.as_ref().is_err_and(|error| error.kind() != ErrorKind::Other);
         let is_false_success = (self.system != System::Kubernetes).then_some(is_closed && exit.is_success());
-        Ok(Outcome { replicas, serves: result.is_ok(), is_false_success, timing })
+        Ok(Outcome {
+            is_known: KNOWN.iter().any(|(name, ..)| *name == self.name),
+            replicas,
+            serves: result.is_ok(),
+            is_false_success,
+            timing,
+        })
     }
 
     /// Fails if the system has not accepted the update, because one that is lost would count as survived.
@@ -170,7 +179,7 @@ impl Case {
 }
 
 pub(super) fn rows(outcomes: &[Outcome]) -> Vec<Row> {
-    let (known, new) = outcomes.split_at(KNOWN.len() * REPLICAS.len());
+    let (known, new) = outcomes.split_at(outcomes.partition_point(|outcome| outcome.is_known));
     let mut rows = Vec::new();
     for (set, outcomes, aims) in
         [("known", known, [Aim::AtMost(6.0), Aim::AtMost(0.0)]), ("new", new, [Aim::Stated; 2])]

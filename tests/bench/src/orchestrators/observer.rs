@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     deployment::{Deployment, FIRST_PORT},
     sandbox::{ADDRESS, Result},
+    selection::Selection,
     systems::{self, System},
 };
 use crate::{
@@ -37,11 +38,12 @@ const QUIET_PERIOD: Duration = Duration::from_millis(500);
 const IDLE_PERIOD: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, Debug)]
-pub struct Workload {
+pub struct Workload<'a> {
     /// The size of the large service.
     pub replicas: usize,
     /// An upper limit.
     pub rounds: u16,
+    pub cases: Selection<'a>,
 }
 
 /// Milliseconds for each round, from before the system's CLI starts or from the SIGKILL.
@@ -65,7 +67,7 @@ pub(super) struct Samples {
     pub anonymous: f64,
 }
 
-pub(super) fn measure(system: System, workload: Workload) -> Result<Samples> {
+pub(super) fn measure(system: System, workload: Workload<'_>) -> Result<Samples> {
     let mut samples = Samples::default();
     let mut service = Service { system, port: FIRST_PORT };
     // This replica stays, so that no system has to set up its network again in each round.

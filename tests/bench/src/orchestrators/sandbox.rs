@@ -12,7 +12,10 @@ use nix::{
     mount::{MntFlags, MsFlags, mount, umount2},
     unistd::{gethostname, getppid, pivot_root},
 };
-use roster_tests::{cluster::repository, leftovers, processes};
+use roster_tests::{
+    cluster::{bin, repository},
+    leftovers, processes,
+};
 use tempfile::TempDir;
 
 pub(super) type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -22,6 +25,8 @@ pub(super) const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 1);
 pub(super) const IMAGE: &str = "localhost/web:1";
 /// The working directory inside.
 const HOME: &str = "/run/bench";
+/// The example `limited`, a web server with a fixed capacity. Only the benchmarks that run it need it to be built.
+pub(super) const LIMITED: &str = "/run/bench/limited";
 const TIMEOUT: &str = "30m";
 const LOG_LINES: usize = 10;
 
@@ -40,6 +45,10 @@ pub(super) fn run(software: &Software, options: &[String]) -> Result<String> {
     let work = directory.path();
     fs::write(work.join("sandbox.sh"), include_str!("sandbox.sh"))?;
     processes::run(Command::new(repository().join("deploy/hello/build")).arg(work.join("image.tar")).arg(IMAGE))?;
+    let limited = bin("examples/limited");
+    if limited.exists() {
+        fs::copy(limited, work.join("limited"))?;
+    }
     let mut command = Command::new("timeout");
     command.args(["--foreground", "--signal=KILL", TIMEOUT, "unshare", "--kill-child", "--mount-proc"]);
     command.args(["--net", "--mount", "--pid", "--ipc", "--uts", "sh", "sandbox.sh"]);

@@ -11,10 +11,14 @@ use serde_json::{Value, json};
 
 pub(super) use self::apply::TIMEOUT;
 use self::healthcheck::Healthcheck;
-use super::{sandbox::IMAGE, updates::CONTAINER_PORT};
+use super::{
+    sandbox::{IMAGE, LIMITED},
+    updates::CONTAINER_PORT,
+};
 
 pub(super) const SERVER: &str = include_str!("stack/server.sh");
 const DATA_DIRECTORY: &str = "/www/data";
+const CACHE_DIRECTORY: &str = "/cache";
 
 #[derive(Debug)]
 pub(super) struct Stack {
@@ -47,6 +51,14 @@ pub(super) struct Service {
     /// Its replica must stop before the next starts, which is Roster's default.
     pub is_exclusive: bool,
     pub volume: Option<&'static str>,
+    /// An anonymous volume in Roster, and an `emptyDir` in Kubernetes. Nothing writes to it.
+    pub has_anonymous_volume: bool,
+    /// It has [`LIMITED`] at `/limited`.
+    pub mounts_limited: bool,
+    /// `update_config.monitor`, which Kubernetes does not have.
+    pub monitor: Option<&'static str>,
+    /// `restart_policy.window`, which Kubernetes does not have.
+    pub restart_window: Option<&'static str>,
     /// It waits until these are healthy, if they have a probe.
     pub dependencies: Vec<&'static str>,
     /// A one-shot that it waits for in Roster, and an init container in Kubernetes.
@@ -134,6 +146,12 @@ impl Stack {
             .map(|(published, target)| json!({"published": published, "target": target, "mode": mode}));
         let mut volumes = Vec::from_iter(service.volume.map(|volume| format!("{volume}:{DATA_DIRECTORY}")));
         volumes.extend(self.code.map(|_| "./src:/src:ro".to_owned()));
+        if service.has_anonymous_volume {
+            volumes.push(CACHE_DIRECTORY.to_owned());
+        }
+        if service.mounts_limited {
+            volumes.push(format!("{LIMITED}:/limited:ro"));
+        }
         let mut keys = json!({
             "image": IMAGE, "init": true, "command": service.command, "environment": self.environment(name),
             "ports": ports.collect::<Vec<_>>(), "volumes": volumes,
@@ -142,6 +160,12 @@ impl Stack {
             Some(replicas) => json!({"replicas": replicas}),
             None => json!({"mode": "global"}),
         };
+        if let Some(period) = service.monitor {
+            keys["deploy"]["update_config"]["monitor"] = json!(period);
+        }
+        if let Some(period) = service.restart_window {
+            keys["deploy"]["restart_policy"]["window"] = json!(period);
+        }
         if service.is_exposed {
             keys["expose"] = json!([CONTAINER_PORT]);
         }

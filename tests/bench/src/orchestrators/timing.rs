@@ -1,4 +1,4 @@
-//! The times that `mistakes`, `correct-updates` and `health` record for each case, beside its outcome.
+//! The times that `mistakes`, `correct-updates` and `health` record for each update, beside its outcome.
 
 use std::fmt;
 
@@ -15,16 +15,15 @@ use crate::{
 pub(super) struct Timing {
     /// `None` if the update closes the port on purpose.
     pub availability: Option<Availability>,
-    /// `None` if the case has no update.
-    pub apply: Option<Exit>,
+    pub apply: Exit,
 }
 
 impl fmt::Display for Timing {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut parts = Vec::new();
-        parts.extend(self.availability.map(|availability| availability.to_string()));
-        parts.extend(self.apply.map(|exit| format!("apply: {exit}")));
-        formatter.write_str(&parts.join("; "))
+        if let Some(availability) = self.availability {
+            write!(formatter, "{availability}; ")?;
+        }
+        write!(formatter, "apply: {}", self.apply)
     }
 }
 
@@ -33,7 +32,7 @@ pub(super) fn rows(bench: &'static str, timings: &[Timing]) -> Vec<Row> {
     let clients: Vec<Availability> = timings.iter().filter_map(|timing| timing.availability).collect();
     let failed: u32 = clients.iter().map(|client| client.failed).sum();
     let slowest = clients.iter().map(|client| client.slowest).max().unwrap_or_default();
-    let applies: Vec<Exit> = timings.iter().filter_map(|timing| timing.apply).collect();
+    let applies: Vec<Exit> = timings.iter().map(|timing| timing.apply).collect();
     let seconds: Vec<f64> = applies.iter().map(|exit| exit.elapsed.as_secs_f64()).collect();
     let unfinished = applies.iter().filter(|exit| exit.code.is_none()).count();
     let row = |metric, value, samples| Row::new(bench, metric, value, None, Aim::Stated).samples(samples);

@@ -1,4 +1,4 @@
-//! The pacing and the requests that `mistakes`, `correct-updates` and `health` share.
+//! The pacing and the requests that `mistakes`, `correct-updates`, `health` and `overload` share.
 
 use std::{
     io::{self, Read, Write},
@@ -13,6 +13,8 @@ use crate::client::Client;
 /// Not 8080: a pod's sandbox container has the same image, and serves there.
 pub(super) const CONTAINER_PORT: u16 = 8088;
 pub(super) const STATUS_PATH: &str = "/cgi-bin/status";
+/// Like `curl -m 1`: the probe exits with an error before the healthcheck's timeout.
+pub(super) const PROBE_WITH_TIMEOUT: &str = "timeout 1 wget -qO /dev/null 127.0.0.1:8088/cgi-bin/status || exit 1";
 /// Longer than every system's period for judging new replicas.
 pub(super) const BEFORE_UPDATE: Duration = Duration::from_secs(15);
 /// The updates are independent, and should not compete for the CPUs.

@@ -1,6 +1,6 @@
 //! Applies a stack with the system's command line tool, and waits for the rollout.
 
-use std::{fs, time::Duration};
+use std::{fs, io, time::Duration};
 
 use super::{Stack, manifest};
 use crate::orchestrators::{
@@ -16,14 +16,22 @@ pub(in crate::orchestrators) const TIMEOUT: Duration = Duration::from_secs(240);
 impl Stack {
     /// Applies the first version, and waits until it serves.
     pub(in crate::orchestrators) fn deploy(&self, system: System) -> Result<()> {
+        self.deploy_until(system, || check_responses(self.id, &[]))
+    }
+
+    /// Applies the first version, and waits until `check` succeeds.
+    pub(in crate::orchestrators) fn deploy_until(
+        &self,
+        system: System,
+        check: impl Fn() -> io::Result<()>,
+    ) -> Result<()> {
         let mut transcript = String::new();
         // With a timeout, rctl keeps waiting if replicas fail until their dependencies run.
         let exit = self.apply_with(system, &format!("--timeout={}s", TIMEOUT.as_secs()), &mut transcript)?;
         if !exit.is_success() {
             return Err(format!("cannot deploy {}: {exit}\n{}", self.name(), terminal::last_lines(&transcript)).into());
         }
-        poll(TIMEOUT, || Ok(check_responses(self.id, &[])?))
-            .map_err(|error| format!("{} does not serve: {error}", self.name()).into())
+        poll(TIMEOUT, || Ok(check()?)).map_err(|error| format!("{} does not serve: {error}", self.name()).into())
     }
 
     /// Applies an update as a user at a terminal does, and appends the output to `transcript`.

@@ -10,8 +10,8 @@ pub(in crate::orchestrators) struct Container {
     pub marker: String,
     /// Its first process.
     pub pid: Pid,
-    /// Only Roster names its replicas.
-    task_name: Option<String>,
+    /// The name of its replica or pod, which a restart keeps.
+    pub name: Option<String>,
 }
 
 impl Container {
@@ -33,12 +33,12 @@ pub(in crate::orchestrators) fn running(prefix: &str) -> io::Result<Vec<Containe
             && marker.starts_with(prefix)
             && let Ok(namespace) = fs::read_link(entry.path().join("ns/pid"))
         {
-            let task_name = variable(&environment, "ROSTER_TASK_NAME");
-            by_namespace.entry(namespace).or_insert(Container { marker, pid: Pid::from_raw(pid), task_name });
+            let name = variable(&environment, "ROSTER_TASK_NAME").or_else(|| variable(&environment, "HOSTNAME"));
+            by_namespace.entry(namespace).or_insert(Container { marker, pid: Pid::from_raw(pid), name });
         }
     }
     let mut containers: Vec<Container> = by_namespace.into_values().collect();
-    containers.sort_by(|left, right| left.task_name.cmp(&right.task_name));
+    containers.sort_by(|left, right| left.name.cmp(&right.name));
     Ok(containers)
 }
 

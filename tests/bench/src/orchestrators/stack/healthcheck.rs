@@ -6,6 +6,8 @@ use crate::orchestrators::updates::CONTAINER_PORT;
 
 /// The default of both systems.
 const RETRIES: u32 = 3;
+/// The default `interval` and `timeout` of a healthcheck.
+pub(in crate::orchestrators) const DEFAULT_SECONDS: u32 = 30;
 
 /// Times are in seconds.
 #[derive(Clone, Copy, Debug)]
@@ -30,8 +32,12 @@ impl Healthcheck {
             Test::Http(path) => json!({"x-http": {"port": CONTAINER_PORT, "path": path}}),
             Test::Shell(script) => json!({"test": script}),
         };
-        keys["interval"] = json!(format!("{}s", self.interval));
-        keys["timeout"] = json!(format!("{}s", self.timeout));
+        // Defaults are left out, because Roster probes differently if a file sets no interval.
+        for (key, seconds) in [("interval", self.interval), ("timeout", self.timeout)] {
+            if seconds != DEFAULT_SECONDS {
+                keys[key] = json!(format!("{seconds}s"));
+            }
+        }
         if let Some(period) = self.start_period {
             keys["start_period"] = json!(format!("{period}s"));
         }

@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::{DATA_DIRECTORY, Service, Stack};
+use super::{CACHE_DIRECTORY, DATA_DIRECTORY, Service, Stack};
 use crate::orchestrators::{
     deployment::FIRST_PORT,
     kubernetes::{self, config_map, deployment, host_path},
-    sandbox::IMAGE,
+    sandbox::{IMAGE, LIMITED},
     updates::CONTAINER_PORT,
 };
 
@@ -64,6 +64,14 @@ fn pod(stack: &Stack, name: &str, service: &Service) -> Value {
     if let Some(volume) = service.volume {
         volumes.push(json!({"name": "data", "hostPath": host_path(&format!("/run/bench/{}-{volume}", stack.name()))}));
         mounts.push(json!({"name": "data", "mountPath": DATA_DIRECTORY}));
+    }
+    if service.has_anonymous_volume {
+        volumes.push(json!({"name": "cache", "emptyDir": {}}));
+        mounts.push(json!({"name": "cache", "mountPath": CACHE_DIRECTORY}));
+    }
+    if service.mounts_limited {
+        volumes.push(json!({"name": "limited", "hostPath": {"path": LIMITED, "type": "File"}}));
+        mounts.push(json!({"name": "limited", "mountPath": "/limited", "readOnly": true}));
     }
     if let Some(code) = stack.code {
         volumes.push(json!({"name": "code", "configMap": {"name": config_map_name(code)}}));

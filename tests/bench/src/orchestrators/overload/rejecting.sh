@@ -1,12 +1,11 @@
 # shellcheck shell=sh
-# Starts in 5 s, and handles three requests per second, one at a time. One more can wait, and the others get 503.
-sleep 5
+# Handles three requests per second, one at a time. One more can wait, and the others get 503.
 cat > /www/cgi-bin/status << 'CGI'
 #!/bin/sh
 set -C
 for slot in /tmp/slot1 /tmp/slot2; do
     true 2> /dev/null > $slot || continue
-    if wget -qO /dev/null 127.0.0.1:8080; then status='200 OK'; else status='502 Bad Gateway'; fi
+    if wget -qO /dev/null 127.0.0.1:8081; then status='200 OK'; else status='502 Bad Gateway'; fi
     rm $slot
     break
 done
@@ -14,4 +13,4 @@ printf 'HTTP/1.1 %s\r\nContent-Length: 0\r\n\r\n' "${status:-503 Service Unavail
 CGI
 chmod +x /www/cgi-bin/status
 httpd -p 8088 -h /www
-exec /limited 3 1
+PORT=8081 exec /limited 3 1
