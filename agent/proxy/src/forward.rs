@@ -281,7 +281,7 @@ fn relay(mut response: Response<UpstreamBody>, exchange: Exchange, is_grpc: bool
     if is_grpc && response.headers().contains_key(&headers::GRPC_STATUS) {
         return response.map(|_| ResponseBody::EMPTY);
     }
-    response.map(|body| ResponseBody::Upstream { body, exchange, is_grpc, stream_timer: None })
+    response.map(|body| ResponseBody::relay(body, exchange, is_grpc))
 }
 
 fn start_tunnel(

@@ -53,8 +53,10 @@ pub(crate) const UPSTREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// connections are reused only after one has stayed open for this long.
 pub(crate) const KEEP_ALIVE_PROOF: Duration = Duration::from_millis(250);
 
-/// A response of unknown length that is still open after this time is a stream, and no longer weighs like a request.
+/// A response that is still open after this time is a stream, and no longer weighs like a request.
 pub(crate) const STREAM_AGE: Duration = Duration::from_secs(1);
+/// A response whose `Content-Length` is below this never becomes a stream: if it takes long, the replica is slow.
+pub(crate) const MIN_STREAM_BYTES: u64 = 64 * 1024;
 
 /// The entries in each service's log of failed requests.
 pub(crate) const MAX_FAILURES: usize = 1_000;

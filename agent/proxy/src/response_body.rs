@@ -10,13 +10,12 @@ use bytes::Bytes;
 use h2::{Reason, RecvStream};
 use http::{HeaderMap, StatusCode};
 use hyper::body::{Body, Frame, SizeHint};
-use tokio::time::{Sleep, sleep};
 
 use crate::{
     client::Busy,
     counters::InFlight,
     headers,
-    limits::STREAM_AGE,
+    limits::MIN_STREAM_BYTES,
     upstream::{Lease, UpstreamBody},
 };
 
@@ -46,28 +45,22 @@ pub(crate) enum ResponseBody {
         body: UpstreamBody,
         exchange: Exchange,
         is_grpc: bool,
-        /// Created when the body first waits for the replica, so that most responses need no timer.
-        stream_timer: Option<Pin<Box<Sleep>>>,
     },
 }
 
 impl ResponseBody {
     pub(crate) const EMPTY: Self = Self::Text(Bytes::new());
 
+    pub(crate) fn relay(body: UpstreamBody, mut exchange: Exchange, is_grpc: bool) -> Self {
+        if body.size_hint().exact().is_none_or(|length| length >= MIN_STREAM_BYTES) {
+            exchange.lease.count_as_stream_later();
+        }
+        Self::Upstream { body, exchange, is_grpc }
+    }
+
     fn set_stalled(&mut self, is_stalled: bool) {
         if let Self::Upstream { exchange, .. } = self {
             exchange.busy.set_stalled(is_stalled);
-        }
-    }
-
-    /// Counts the response as a stream once it has been open for [`STREAM_AGE`].
-    fn poll_stream_timer(&mut self, cx: &mut Context<'_>) {
-        let has_length = self.size_hint().exact().is_some();
-        if let Self::Upstream { exchange, stream_timer, .. } = self
-            && !has_length
-            && stream_timer.get_or_insert_with(|| Box::pin(sleep(STREAM_AGE))).as_mut().poll(cx).is_ready()
-        {
-            exchange.lease.count_as_stream();
         }
     }
 
@@ -113,10 +106,7 @@ impl Body for ResponseBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         self.set_stalled(false);
-        let Poll::Ready(frame) = self.poll_source(cx) else {
-            self.poll_stream_timer(cx);
-            return Poll::Pending;
-        };
+        let frame = ready!(self.poll_source(cx));
         // hyper asks for the next frame when the client has accepted this one.
         self.set_stalled(true);
         Poll::Ready(frame)
@@ -133,8 +123,7 @@ impl Body for ResponseBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Text(text) => SizeHint::with_exact(text.len() as u64),
-            Self::Upstream { body: UpstreamBody::Http1 { incoming, .. }, .. } => incoming.size_hint(),
-            Self::Upstream { body: UpstreamBody::Http2 { .. }, .. } => SizeHint::default(),
+            Self::Upstream { body, .. } => body.size_hint(),
         }
     }
 }

@@ -3,6 +3,7 @@
 mod http1;
 mod http2;
 mod socket;
+mod streams;
 
 use std::{
     collections::BTreeMap,
@@ -16,12 +17,15 @@ use std::{
 
 use h2::{Reason, RecvStream};
 use http::{Request, Response};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming, SizeHint};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use self::socket::UpstreamSocket;
+use self::{
+    socket::UpstreamSocket,
+    streams::{StreamId, Streams},
+};
 use crate::{limits::UPSTREAM_IDLE_TIMEOUT, request_body::RequestBody, statistics::BackendStatistics};
 
 /// A replica counts as failing until this many responses in a row were good.
@@ -35,7 +39,7 @@ pub(crate) struct Replica {
     pub(crate) name: Mutex<String>,
     in_flight: AtomicU64,
     /// The requests in flight that have become streams.
-    streams: AtomicU64,
+    streams: Mutex<Streams>,
     requests: AtomicU64,
     missing_successes: AtomicU32,
     /// It is in a pool of the table. Otherwise no connection to it is kept.
@@ -66,10 +70,10 @@ pub(crate) struct Lease {
     pub(crate) replica: Arc<Replica>,
     /// The request was handed to a connection, and is not yet in the replica's total.
     is_sent: bool,
-    is_stream: bool,
+    stream: Option<StreamId>,
 }
 
-/// The lowest load wins. Streams are often idle, so they only break ties.
+/// The lowest load wins. Streams are often idle or wait for their client, so they only break ties.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Load {
     requests: u64,
@@ -104,7 +108,7 @@ impl Replica {
             address,
             name: Mutex::new(address.to_string()),
             in_flight: AtomicU64::new(0),
-            streams: AtomicU64::new(0),
+            streams: Mutex::default(),
             requests: AtomicU64::new(0),
             missing_successes: AtomicU32::new(0),
             is_listed: AtomicBool::new(true),
@@ -115,7 +119,7 @@ impl Replica {
 
     pub(crate) fn lease(self: &Arc<Self>) -> Lease {
         self.in_flight.fetch_add(1, Relaxed);
-        Lease { replica: self.clone(), is_sent: false, is_stream: false }
+        Lease { replica: self.clone(), is_sent: false, stream: None }
     }
 
     pub(crate) fn in_flight(&self) -> u64 {
@@ -123,7 +127,7 @@ impl Replica {
     }
 
     pub(crate) fn load(&self) -> Load {
-        let streams = self.streams.load(Relaxed);
+        let streams = self.streams.lock().count();
         Load { requests: self.in_flight().saturating_sub(streams), streams }
     }
 
@@ -221,9 +225,12 @@ impl Lease {
     }
 
     pub(crate) fn count_as_stream(&mut self) {
-        if !std::mem::replace(&mut self.is_stream, true) {
-            self.replica.streams.fetch_add(1, Relaxed);
-        }
+        self.stream.get_or_insert_with(|| self.replica.streams.lock().add_tunnel());
+    }
+
+    /// Counts the response as a stream once it has been open for [`STREAM_AGE`](crate::limits::STREAM_AGE).
+    pub(crate) fn count_as_stream_later(&mut self) {
+        self.stream.get_or_insert_with(|| self.replica.streams.lock().add_response());
     }
 
     /// Adds the request to the replica's total, once it is certain that no other replica gets it.
@@ -237,10 +244,19 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         self.count_request();
-        if self.is_stream {
-            self.replica.streams.fetch_sub(1, Relaxed);
+        if let Some(stream) = self.stream {
+            self.replica.streams.lock().remove(stream);
         }
         self.replica.in_flight.fetch_sub(1, Relaxed);
+    }
+}
+
+impl UpstreamBody {
+    pub(crate) fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Http1 { incoming, .. } => incoming.size_hint(),
+            Self::Http2 { .. } => SizeHint::default(),
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    limits::{DISPATCH_TIMEOUT, DRAIN_TIMEOUT, REFUSED_TIMEOUT, STREAM_AGE},
+    limits::{DISPATCH_TIMEOUT, DRAIN_TIMEOUT, MIN_STREAM_BYTES, REFUSED_TIMEOUT, STREAM_AGE},
     pool::Choice,
 };
 
@@ -79,6 +79,79 @@ async fn a_new_replica_gets_the_next_streams_but_only_its_share_of_the_requests(
             skip_time(STREAM_AGE * 2).await;
         }
     }
+}
+
+/// Returns when the client has the head of a response of this length. The replica then sends nothing more.
+async fn begin_download(proxy: &Proxy, replica: &TcpListener, length: u64) -> (TcpStream, TcpStream) {
+    let mut client = send_text(proxy.redirect, "GET /download HTTP/1.1\r\nHost: web\r\n\r\n").await;
+    let (mut server, _) = accept(replica).await;
+    server.write_all(format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n").as_bytes()).await.unwrap();
+    assert!(read_head(&mut client).await.starts_with("HTTP/1.1 200"));
+    (client, server)
+}
+
+#[tokio::test]
+async fn requests_do_not_queue_at_a_restarted_replica_while_another_has_only_downloads() {
+    for is_client_slow in [false, true] {
+        let ((listener, busy), restarted) = (listen(1).await, Mock::start(2).await);
+        let proxy = Proxy::start(&table(&[busy])).await;
+        let mut downloads = Vec::new();
+        for _ in 0..3 {
+            let (client, server) = begin_download(&proxy, &listener, 1 << 40).await;
+            if is_client_slow {
+                // The client reads nothing, so all buffers fill.
+                while server.try_write(&[0; 1 << 16]).is_ok() {
+                    tokio::task::yield_now().await;
+                }
+            }
+            downloads.push((client, server));
+        }
+        skip_time(STREAM_AGE * 2).await;
+        proxy.state.apply(&table(&[busy, restarted.backend]));
+
+        let mut pages = Vec::new();
+        for round in 1..=3 {
+            let first = send_text(proxy.redirect, "GET /wait HTTP/1.1\r\nHost: web\r\n\r\n").await;
+            restarted.until_waiting(round).await;
+            let second = send_text(proxy.redirect, "GET /wait HTTP/1.1\r\nHost: web\r\n\r\n").await;
+            pages.push((first, second, accept(&listener).await));
+        }
+    }
+}
+
+#[tokio::test]
+async fn downloads_are_spread_evenly_and_count_until_they_end() {
+    let replicas = [listen(1).await, listen(2).await];
+    let proxy = Proxy::start(&table(&[replicas[0].1, replicas[1].1])).await;
+    let mut downloads = [Vec::new(), Vec::new()];
+    for index in [0, 1, 0, 1] {
+        downloads[index].push(begin_download(&proxy, &replicas[index].0, MIN_STREAM_BYTES).await);
+        skip_time(STREAM_AGE * 2).await;
+    }
+    downloads[1].clear();
+    until("the downloads have ended", || proxy.service().in_flight == 2).await;
+    for index in [1, 1, 0] {
+        downloads[index].push(begin_download(&proxy, &replicas[index].0, MIN_STREAM_BYTES).await);
+        skip_time(STREAM_AGE * 2).await;
+    }
+}
+
+#[tokio::test]
+async fn a_replica_that_sends_short_responses_slowly_gets_no_further_requests() {
+    let ((listener, slow), fast) = (listen(1).await, Mock::start(2).await);
+    let proxy = Proxy::start(&table(&[slow])).await;
+    let mut responses = Vec::new();
+    for _ in 0..3 {
+        responses.push(begin_download(&proxy, &listener, MIN_STREAM_BYTES - 1).await);
+    }
+    skip_time(STREAM_AGE * 2).await;
+    proxy.state.apply(&table(&[slow, fast.backend]));
+    let mut client = Client::http2(proxy.redirect).await;
+    let mut waiting = Vec::new();
+    for _ in 0..3 {
+        waiting.push(client.begin(request("/wait", &[])).await);
+    }
+    fast.until_waiting(3).await;
 }
 
 #[tokio::test]
