@@ -20,7 +20,6 @@ use super::{
     delivery::{Delivery, FILES},
     error::BuildError,
 };
-use crate::delivery::remove;
 
 const GONE: &str = "gone";
 /// Maximum number of files requested in one message.
@@ -81,10 +80,14 @@ fn unpack_into(dir: &Path, archive: impl Read) -> Result<(), BuildError> {
     unpacked.map_err(BuildError::Unpack)
 }
 
-/// Removes directories unused for longer than `longest`, and all but the newest `most`, but none used since
-/// `needed_since`.
-/// Each is renamed first, so that a partly removed one is never found.
-pub(super) fn tidy(kept: &Path, longest: Duration, most: usize, needed_since: Option<SystemTime>) -> io::Result<()> {
+/// Renames the directories unused for longer than `longest`, and all but the newest `most`, but none used since
+/// `needed_since`. Returns their new paths, under which no build finds them while the caller deletes them.
+pub(super) fn expire(
+    kept: &Path,
+    longest: Duration,
+    most: usize,
+    needed_since: Option<SystemTime>,
+) -> io::Result<Vec<PathBuf>> {
     let mut all = Vec::new();
     for entry in fs::read_dir(kept)? {
         let path = entry?.path();
@@ -95,19 +98,22 @@ pub(super) fn tidy(kept: &Path, longest: Duration, most: usize, needed_since: Op
         }
     }
     all.sort_unstable();
+    let mut expired = Vec::new();
     for (index, (age, modified, path)) in all.iter().enumerate() {
-        let gone = path.with_extension(GONE);
-        if *path != gone {
+        let mut gone = path.clone();
+        if path.extension().is_none_or(|extension| extension != GONE) {
             if needed_since.is_some_and(|since| *modified >= since) || (*age <= longest && index < most) {
                 continue;
             }
+            // The name is unique, because an earlier directory of the same name may not be deleted yet.
+            gone.set_file_name(format!("{:016x}.{GONE}", rand::random::<u64>()));
             if let Err(error) = fs::rename(path, &gone)
                 && error.kind() != io::ErrorKind::NotFound
             {
                 return Err(error);
             }
         }
-        remove(&gone)?;
+        expired.push(gone);
     }
-    Ok(())
+    Ok(expired)
 }

@@ -31,6 +31,7 @@ use nix::{
 use prost::Message;
 use roster_agent_image::{Digest, Hashing};
 use roster_proto::wire::ContextFile;
+use roster_util::task::blocking_in_place;
 
 use super::{
     error::BuildError,
@@ -136,7 +137,7 @@ impl Delivery {
 impl Drop for Delivery {
     /// Removes an unfinished context. A finished one has already been moved away.
     fn drop(&mut self) {
-        if let Err(error) = remove(&self.dir) {
+        if let Err(error) = blocking_in_place(|| remove(&self.dir)) {
             tracing::warn!(dir = %self.dir.display(), %error, "cannot remove an unfinished build context");
         }
     }

@@ -1,8 +1,6 @@
 //! ADD from URLs and git repositories.
 
 use std::{
-    fs::File,
-    io::Write,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -13,11 +11,16 @@ use roster_dockerfile::GitAddress;
 use roster_proto::wire::{self, build_question::Question};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use tokio::{
+    fs::File,
+    io::{AsyncWriteExt, BufWriter},
+};
 
 use super::{caller::Caller, context, error::BuildError, tree::Tree};
 
 /// Maximum size of one downloaded file.
 const MAX_BYTES: u64 = 32 << 30;
+const BUFFER_BYTES: usize = 256 << 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time without data from the server.
 const READ_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -127,7 +130,7 @@ async fn one(address: &str, path: PathBuf) -> Result<Fetched, BuildError> {
     let answer = client.get(address).send().await.and_then(reqwest::Response::error_for_status).map_err(failed)?;
     let modified = answer.headers().get("last-modified").and_then(|date| date.to_str().ok()).and_then(seconds);
     let cannot = &BuildError::file("store", address);
-    let mut file = File::create_new(&path).map_err(cannot)?;
+    let mut file = BufWriter::with_capacity(BUFFER_BYTES, File::create_new(&path).await.map_err(cannot)?);
     let (mut hasher, mut total) = (Sha256::new(), 0u64);
     let mut pieces = answer.bytes_stream();
     while let Some(piece) = pieces.next().await {
@@ -137,8 +140,9 @@ async fn one(address: &str, path: PathBuf) -> Result<Fetched, BuildError> {
             return Err(BuildError::DownloadTooLarge { url: address.to_owned(), limit: MAX_BYTES });
         }
         hasher.update(&piece);
-        file.write_all(&piece).map_err(cannot)?;
+        file.write_all(&piece).await.map_err(cannot)?;
     }
+    file.flush().await.map_err(cannot)?;
     Ok(Fetched {
         name: file_name(address).to_owned(),
         path,

@@ -53,7 +53,10 @@ use roster_agent_image::{ImageError, ImageStore};
 use roster_agent_network::Network;
 use roster_model::id::TaskId;
 use roster_proto::wire;
-use roster_util::disk_space;
+use roster_util::{
+    disk_space,
+    task::{blocking, blocking_in_place},
+};
 use tokio::sync::{Semaphore, mpsc};
 
 use self::caches::PerCache;
@@ -86,7 +89,7 @@ pub struct Builder {
     cache_locks: PerCache<tokio::sync::Mutex<()>>,
     /// Held by every step that has a cache mounted.
     cache_users: PerCache<()>,
-    /// The start of each running build, which may need any context or cache that was used since. Locked during removals.
+    /// The start of each running build, which may need any context or cache that was used since. Locked while those expire.
     build_starts: parking_lot::Mutex<Vec<Weak<SystemTime>>>,
     memory: Option<u64>,
 }
@@ -131,8 +134,8 @@ impl Builder {
     /// Removes the containers of builds that an earlier agent did not finish.
     pub async fn clear(&self) -> Result<(), BuildError> {
         let mounts = self.run_dir.join(STEP_MOUNTS_DIR);
-        delivery::remove(&mounts).map_err(BuildError::file("remove", mounts.display()))?;
-        let left = self.containers.list()?;
+        blocking_in_place(|| delivery::remove(&mounts)).map_err(BuildError::file("remove", mounts.display()))?;
+        let left = blocking_in_place(|| self.containers.list())?;
         let attached = self.network.attached().await?;
         let mut steps: Vec<TaskId> = left.into_iter().map(|observed| observed.task).collect();
         steps.extend(attached.into_iter().filter(is_step));
@@ -152,40 +155,63 @@ impl Builder {
         input: BuildInput,
         events: mpsc::Sender<wire::BuildEvent>,
     ) -> Result<(), BuilderError> {
-        self.tidy().map_err(BuilderError::Prune)?;
+        let builder = self.clone();
+        let _start = blocking(move || builder.begin_build()).await.map_err(BuilderError::Prune)?;
+        Ok(stages::build(self.clone(), order, input, events).await?)
+    }
+
+    /// Makes room for a build, and returns its start time. The build counts as running while that is held. Blocks.
+    fn begin_build(&self) -> io::Result<Arc<SystemTime>> {
+        self.tidy()?;
         let start = Arc::new(SystemTime::now() - MTIME_LAG);
         self.build_starts.lock().push(Arc::downgrade(&start));
-        Ok(stages::build(self.clone(), order, input, events).await?)
+        Ok(start)
     }
 
     /// Removes expired contexts and caches. When space is short, removes all contexts, and then all caches.
     fn tidy(&self) -> io::Result<()> {
         let contexts = self.contexts()?;
+        let is_filling = disk_space::is_filling(&contexts, true)?;
+        // A build waits for the deletion only if it may need the space.
+        let remove = |directory: &Path| {
+            if is_filling { delivery::remove(directory) } else { self.containers.move_to_trash(directory) }
+        };
         for entry in fs::read_dir(self.kept("contexts")?)? {
             let path = entry?.path();
             if path != contexts {
-                delivery::remove(&path)?;
+                remove(&path)?;
             }
         }
-        let max_contexts = if disk_space::is_filling(&contexts, true)? { 0 } else { MAX_CONTEXTS };
-        self.remove_unused(&contexts, CONTEXT_DAYS, max_contexts)?;
+        let max_contexts = if is_filling { 0 } else { MAX_CONTEXTS };
+        for directory in self.expire_unused(&contexts, CONTEXT_DAYS, max_contexts)? {
+            remove(&directory)?;
+        }
         let max_caches = if disk_space::has_room(&contexts)? { MAX_CACHES } else { 0 };
-        self.remove_unused(&self.caches()?, CACHE_DAYS, max_caches)
+        for directory in self.expire_unused(&self.caches()?, CACHE_DAYS, max_caches)? {
+            remove(&directory)?;
+        }
+        Ok(())
     }
 
-    fn remove_unused(&self, directory: &Path, max_days: u64, max_count: usize) -> io::Result<()> {
+    /// Returns the directories to delete.
+    fn expire_unused(&self, directory: &Path, max_days: u64, max_count: usize) -> io::Result<Vec<PathBuf>> {
         let mut starts = self.build_starts.lock();
         starts.retain(|start| start.strong_count() > 0);
         let needed_since = starts.iter().filter_map(Weak::upgrade).map(|start| *start).min();
-        context::tidy(directory, Duration::from_secs(max_days * 24 * 60 * 60), max_count, needed_since)
+        context::expire(directory, Duration::from_secs(max_days * 24 * 60 * 60), max_count, needed_since)
     }
 
     /// Removes uploaded build contexts and `--mount=type=cache` directories. Waits for running steps, and keeps the
     /// contexts of builds that may still be in progress.
     pub async fn forget(&self) -> io::Result<()> {
         let _all = self.turns.acquire_many(self.at_once).await.expect("the semaphore is never closed");
-        self.remove_unused(&self.contexts()?, 0, 0)?;
-        fs::remove_dir_all(self.caches()?)
+        // In place, so that a cancelled call keeps the permits until the caches are deleted.
+        blocking_in_place(|| {
+            for directory in self.expire_unused(&self.contexts()?, 0, 0)? {
+                delivery::remove(&directory)?;
+            }
+            fs::remove_dir_all(self.caches()?)
+        })
     }
 
     /// The context directory for the current boot. Contexts from earlier boots may not have been fully written to disk.

@@ -37,7 +37,7 @@ use roster_model::{
 };
 use roster_proto::wire;
 use roster_shim::Exit;
-use roster_util::disk_space;
+use roster_util::{disk_space, task::blocking_in_place};
 use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
@@ -124,7 +124,9 @@ impl Drop for Step {
 pub(super) async fn clear(containers: &Arc<Containers>, network: &Network, task: &TaskId) -> Result<(), BuildError> {
     let removed = containers.remove(task).await;
     let detached = network.detach(task).await;
-    _ = fs::remove_dir_all(containers.log_dir(task));
+    if let Err(error) = blocking_in_place(|| containers.move_to_trash(&containers.log_dir(task))) {
+        tracing::warn!(%task, %error, "cannot remove the log of a build step");
+    }
     removed?;
     Ok(detached?)
 }

@@ -84,7 +84,7 @@ impl ImageStore {
         if registries.has_blob(&name, digest).await?.is_none() {
             let held = self.building()?;
             let path = held.dir().join("config");
-            std::fs::write(&path, &config).map_err(|error| ImageError::io("write", &path, error))?;
+            tokio::fs::write(&path, &config).await.map_err(|error| ImageError::io("write", &path, error))?;
             registries.put_blob(&name, digest, &path).await?;
         }
         let config = json!({ "mediaType": CONFIG, "digest": digest.to_string(), "size": config.len() });

@@ -20,7 +20,8 @@ use std::{
 
 use nix::errno::Errno;
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use roster_util::atomic;
+use roster_util::{atomic, task::blocking_in_place};
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 use self::interrupted::InterruptedPulls;
 use crate::{
@@ -420,7 +421,18 @@ pub(super) struct Staging {
 }
 
 impl Drop for Staging {
+    /// Builds and cancelled pulls drop this in async code, where the other tasks must move to another thread first.
     fn drop(&mut self) {
+        if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
+            blocking_in_place(|| self.remove());
+        } else {
+            self.remove();
+        }
+    }
+}
+
+impl Staging {
+    fn remove(&self) {
         if let Err(error) = fs::remove_dir_all(&self.path)
             && error.kind() != io::ErrorKind::NotFound
         {

@@ -16,6 +16,7 @@ use roster_proto::{
     wire::{self, fault_order::Order, fault_to_begin::What, kill_fault},
 };
 use roster_runtime::{identity::Identity, sys};
+use roster_util::task::blocking;
 use tokio::task::AbortHandle;
 use tracing::{info, warn};
 
@@ -80,7 +81,8 @@ impl Faults {
             }
             What::Kill(daemon) => {
                 let daemon = kill_fault::Daemon::try_from(daemon).map_err(|_| unknown())?;
-                Later::Kill(find(daemon.try_into().map_err(|error| invalid(&error))?)?)
+                let daemon = daemon.try_into().map_err(|error| invalid(&error))?;
+                Later::Kill(blocking(move || find(daemon)).await?)
             }
             What::Squeeze(wire::SqueezedTask { task, nano_cpus, freeze, .. }) => {
                 let task = TaskId::new(task).map_err(|error| invalid(&error))?;

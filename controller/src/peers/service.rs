@@ -123,7 +123,8 @@ impl Raft for RaftService {
         let mut part = parts.message().await?.ok_or_else(|| Status::invalid_argument("the stream is empty"))?;
         let id = part.id.take().ok_or_else(|| Status::invalid_argument("the stream must begin with an id"))?;
         let message = std::mem::take(&mut part.message);
-        let mut partial = shared.incoming.open(&id)?;
+        let opener = Arc::clone(shared);
+        let mut partial = blocking(move || opener.incoming.open(&id)).await?;
         let mut next = Some(part);
         while let Some(part) = next {
             partial = append(partial, part.offset, part.data).await?;

@@ -2,16 +2,15 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
     path::Path,
 };
 
-use syn::{Attribute, Item, ItemMod, ItemUse, UseTree, visit::Visit};
+use syn::{Item, ItemMod, ItemUse, visit::Visit};
 
-use crate::package::Package;
-
-/// Names from the crate's root, or as written in the source.
-type ItemPath = Vec<String>;
+use crate::{
+    package::Package,
+    source::{ItemPath, is_for_tests, list_imports, parse, visit_modules},
+};
 
 /// What one module names, without its tests.
 #[derive(Default)]
@@ -21,30 +20,15 @@ struct Module {
     imports: BTreeMap<String, ItemPath>,
 }
 
-impl Module {
-    fn add_use(&mut self, mut path: ItemPath, tree: &UseTree) {
-        let (name, alias) = match tree {
-            UseTree::Path(tree) => {
-                path.push(tree.ident.to_string());
-                return self.add_use(path, &tree.tree);
-            }
-            UseTree::Group(group) => return group.items.iter().for_each(|tree| self.add_use(path.clone(), tree)),
-            UseTree::Glob(_) => return self.paths.push(path),
-            UseTree::Name(tree) => (&tree.ident, None),
-            UseTree::Rename(tree) => (&tree.ident, Some(tree.rename.to_string())),
-        };
-        if name != "self" {
-            path.push(name.to_string());
-        }
-        self.imports.insert(alias.unwrap_or_else(|| path.last().unwrap().clone()), path.clone());
-        self.paths.push(path);
-    }
-}
-
 impl Visit<'_> for Module {
     fn visit_item_use(&mut self, item: &ItemUse) {
         if !is_for_tests(&item.attrs) {
-            self.add_use(Vec::new(), &item.tree);
+            for (name, path) in list_imports(Vec::new(), &item.tree) {
+                if let Some(name) = name {
+                    self.imports.insert(name, path.clone());
+                }
+                self.paths.push(path);
+            }
         }
     }
 
@@ -63,52 +47,19 @@ impl Visit<'_> for Module {
     fn visit_item_mod(&mut self, _: &ItemMod) {}
 }
 
-fn is_for_tests(attributes: &[Attribute]) -> bool {
-    attributes.iter().any(|attribute| {
-        attribute.meta.require_list().is_ok_and(|list| list.path.is_ident("cfg") && list.tokens.to_string() == "test")
-    })
-}
-
-fn path_attribute(attributes: &[Attribute]) -> Option<String> {
-    let attribute = attributes.iter().find(|attribute| attribute.path().is_ident("path"))?;
-    match &attribute.meta.require_name_value().ok()?.value {
-        syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(file), .. }) => Some(file.value()),
-        _ => None,
-    }
-}
-
-fn parse(file: &Path) -> Vec<Item> {
-    let source = fs::read_to_string(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
-    syn::parse_file(&source).unwrap_or_else(|error| panic!("{}: {error}", file.display())).items
-}
-
 #[derive(Default)]
 struct Crate {
     modules: BTreeMap<ItemPath, Module>,
 }
 
 impl Crate {
-    /// Adds a module and its descendants, whose files are in `directory`.
-    fn add(&mut self, path: ItemPath, items: &[Item], directory: &Path) {
-        let mut module = Module::default();
-        for item in items {
-            module.visit_item(item);
-            if let Item::Mod(child) = item
-                && !is_for_tests(&child.attrs)
-            {
-                let name = child.ident.to_string();
-                // A `#[path]` is relative to the directory of the file that has it.
-                let resolve =
-                    |file| if path.is_empty() { directory.join(file) } else { directory.with_file_name(file) };
-                let file = path_attribute(&child.attrs).map(resolve);
-                let (path, directory) = ([path.clone(), vec![name.clone()]].concat(), directory.join(name));
-                match &child.content {
-                    Some((_, items)) => self.add(path, items, &directory),
-                    None => self.add(path, &parse(&file.unwrap_or_else(|| directory.with_extension("rs"))), &directory),
-                }
-            }
-        }
-        self.modules.insert(path, module);
+    /// Adds the root module and its descendants, whose files are in `directory`.
+    fn add(&mut self, items: &[Item], directory: &Path) {
+        visit_modules(Vec::new(), items, directory, &mut |path, items| {
+            let mut module = Module::default();
+            items.iter().for_each(|item| module.visit_item(item));
+            self.modules.insert(path, module);
+        });
     }
 
     /// The module that defines what `path` names in the module `from`, or `None` if another crate does.
@@ -180,7 +131,7 @@ fn no_modules_import_each_other() {
     for package in Package::all() {
         for root in package.crate_roots() {
             let mut source = Crate::default();
-            source.add(Vec::new(), &parse(root), root.parent().unwrap());
+            source.add(&parse(root), root.parent().unwrap());
             cycles.extend(source.cycles().into_iter().map(|cycle| format!("{}: {cycle}", package.name)));
         }
     }
@@ -191,7 +142,7 @@ fn no_modules_import_each_other() {
 fn a_cycle_is_found_however_its_imports_are_written() {
     let cycles = |source: &str| {
         let mut parsed = Crate::default();
-        parsed.add(Vec::new(), &syn::parse_file(source).unwrap().items, Path::new(""));
+        parsed.add(&syn::parse_file(source).unwrap().items, Path::new(""));
         parsed.cycles()
     };
     for source in [

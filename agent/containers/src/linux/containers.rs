@@ -302,6 +302,12 @@ impl Containers {
         self.volumes.remove(name, &self.trash)
     }
 
+    /// Renames a directory below the data directory, and deletes it in the background. On a full disk, this blocks until
+    /// it is deleted.
+    pub fn move_to_trash(&self, directory: &Path) -> io::Result<()> {
+        self.trash.take(directory)
+    }
+
     pub(super) fn remove_backup_copies(&self) {
         self.volumes.remove_backup_copies(&self.trash);
     }

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, net::SocketAddr, sync::LazyLock};
 
 use roster_agent_network::{HostListeners, Publication, is_loopback_alias};
 use roster_model::{assignment::Assignment, cause::Cause, spec::Protocol};
+use roster_util::task::blocking;
 use tracing::warn;
 
 use super::{LinuxRuntime, failed, no_network};
@@ -28,7 +29,8 @@ impl LinuxRuntime {
             let owner = if let Some(publisher) = publisher(port.published, port.protocol, port.host_ip) {
                 format!("{publisher} already publishes it: stop that")
             } else if let Some(address) = listeners.conflict(port.host_ip, port.published) {
-                describe_listener(address, port.protocol)
+                let protocol = port.protocol;
+                blocking(move || describe_listener(address, protocol)).await
             } else {
                 continue;
             };

@@ -107,7 +107,7 @@ impl Containers {
         let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
         let kept = self.files.ready(&assignment.spec.files).map_err(not_ready)?;
         let default_apparmor = self.apparmor.ensure_loaded().await;
-        let spec = self.spec(assignment, image, &network, &volumes, &kept, default_apparmor)?;
+        let spec = self.spec(assignment, image, &network, &volumes, &kept, default_apparmor).await?;
         let files = etc::Files::of_host(assignment, &network).map_err(|error| failed("read /etc".to_owned(), error))?;
         let (this, assignment, address) = (self.clone(), assignment.clone(), network.address());
         let started = blocking(move || {
@@ -163,7 +163,7 @@ impl Containers {
         image.layers.iter().rev().chain([&self.base]).cloned().collect()
     }
 
-    fn spec(
+    async fn spec(
         &self,
         assignment: &Assignment,
         image: RootImage<'_>,
@@ -175,7 +175,9 @@ impl Containers {
         let dir = self.layer_dir(&assignment.task);
         let impossible = |error| RuntimeError { cause: cause(error), transient: false };
         let cdi = self.config.cdi.look().edits(&assignment.spec.rights.cdi).map_err(impossible)?;
-        let devices = HostDevices::of(&assignment.spec, &cdi.device_nodes).map_err(impossible)?;
+        let task_spec = assignment.spec.clone();
+        let device_nodes = cdi.device_nodes.clone();
+        let devices = blocking(move || HostDevices::of(&task_spec, &device_nodes)).await.map_err(impossible)?;
         let spec = bundle::spec(&Contents {
             assignment,
             node: &self.config.node,

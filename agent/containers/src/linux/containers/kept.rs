@@ -302,7 +302,9 @@ impl Containers {
         drop(guard);
         let cannot = |source| LiveError::Io { doing: "prepare the kept container's files", source };
         let files = if bundle.file(DISK).exists() { bundle.file(FILES) } else { bundle.0.clone() };
-        renew_work(&files.join("work")).map_err(cannot)?;
+        // The thread holds the inspection, so that no other session can begin if this one is cancelled.
+        let renewed = blocking(move || renew_work(&files.join("work")).map(|()| inspection));
+        let inspection = renewed.await.map_err(cannot)?;
         let spec = bundle.spec().map_err(LiveError::Start)?;
         let resources = spec.linux().as_ref().and_then(|linux| linux.resources().clone()).unwrap_or_default();
         let cgroup = self.hierarchies.create(&self.group(task), &resources, true).map_err(LiveError::Start)?;
