@@ -8,7 +8,7 @@ use std::{
 };
 
 use path_clean::clean;
-use roster_model::collect::CollectBTree;
+use roster_model::{collect::CollectBTree, spec::ServiceSpec};
 
 use super::{
     Options,
@@ -91,6 +91,12 @@ fn own(context: &mut Context<'_>, node: &Node) -> BTreeMap<String, Option<String
 pub(super) fn labels(context: &mut Context<'_>, node: &Node) -> BTreeMap<String, String> {
     let files = listed(context, node, "label_file");
     files.into_iter().take(MAX_ENV_FILES).flat_map(|file| load(context, &file, &|_| None)).collect_map()
+}
+
+/// The bytes that the service's variables and labels take at least in a request.
+pub(super) fn measure_variables(service: &ServiceSpec) -> usize {
+    let pairs = service.task.environment.iter().chain(&service.task.labels).chain(&service.labels);
+    pairs.map(|(name, value)| name.len() + value.len()).sum()
 }
 
 struct EnvFile {

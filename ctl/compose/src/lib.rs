@@ -102,6 +102,9 @@ pub use variables::ServiceVariables;
 /// Maximum replicas per service. The store and the planner have been benchmarked up to this number.
 pub const MAX_REPLICAS: u32 = 10_000;
 
+/// The size of the largest stack that a controller accepts.
+pub const MAX_STACK_BYTES: usize = 4 << 20;
+
 /// Inputs to loading other than the files' text.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
@@ -527,6 +530,7 @@ fn services(
     let mut waits = BTreeMap::new();
     let mut images = Images::default();
     let mut binds = Vec::new();
+    let mut variable_bytes = 0;
     for entry in entries {
         if context.report_if_extension(entry, &keys::SERVICE) || context.report_if_service_key(entry) {
             continue;
@@ -539,6 +543,16 @@ fn services(
         let service = service::read(context, entry);
         context.diagnostics.variables.service = None;
         if let Some(service) = service {
+            // Each service gets its own copy of a shared env file, so the remaining ones could take gigabytes.
+            variable_bytes += environment::measure_variables(&service.spec);
+            if variable_bytes > MAX_STACK_BYTES {
+                let limit = MAX_STACK_BYTES >> 20;
+                let message =
+                    format!("with this service, the variables and labels exceed the limit of {limit} MiB for a stack");
+                let help = "split the stack, or move values that many services share into a config";
+                context.error(entry.key_span, message).help(help);
+                return None;
+            }
             published.extend(service.ports.into_iter().map(|port| (entry.key.clone(), port)));
             if let Ok(name) = name {
                 spans.extend(service.shares.map(|span| (name.clone(), span)));

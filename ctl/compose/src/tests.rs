@@ -291,6 +291,21 @@ fn values_of_variables_cannot_grow_a_file_without_bounds() {
 }
 
 #[test]
+fn reading_stops_at_the_service_whose_shared_file_exceeds_the_limit_of_a_stack() {
+    let shared = format!("VALUE={}", "x".repeat(100_000));
+    for key in ["env_file", "label_file"] {
+        let load = |count| {
+            let services = (0..count).map(|number| format!("  s{number}: {{image: nginx, {key}: shared}}\n"));
+            let text = format!("name: shop\nservices:\n{}", String::from_iter(services));
+            load_of(&[("compose.yaml", &text), ("shared", &shared)], &["compose.yaml"], &Options::default())
+        };
+        assert!(load(41).is_ok(), "{key}");
+        let error = load(999).expect_err("100 MB");
+        assert!(error.contains("the limit of 4 MiB for a stack") && error.contains("s41:"), "{error}");
+    }
+}
+
+#[test]
 fn no_part_of_a_spec_reaches_the_terminal_raw() {
     let text = r#"services: {web: {image: "${A:?\e[2J}", env_file: "\e[31m", tmpfs: ["/a\rb", "/a\rb"], "\e[1m": 1}}"#;
     let shown = read_with(text, &[]).expect_err("three mistakes").to_string();
