@@ -3,6 +3,7 @@
 mod cluster;
 mod crash;
 mod divergence;
+mod growth;
 mod membership;
 mod peers;
 mod power_cut;
