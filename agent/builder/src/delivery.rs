@@ -143,6 +143,19 @@ impl Drop for Delivery {
     }
 }
 
+/// Returns the digests of a finished context's files of at least `min_size` bytes, by inode. They were verified when the
+/// files were stored. Blocks.
+pub(super) fn read_digests(files: &Path, min_size: u64) -> io::Result<HashMap<u64, Bytes>> {
+    let tree = Tree::open(files)?;
+    let list = decode(fs::read(files.with_file_name(LIST))?.into()).map_err(io::Error::other)?;
+    let mut digests = HashMap::new();
+    for file in list.into_iter().filter(|file| kind(file) == SFlag::S_IFREG && file.size >= min_size) {
+        let found = tree.find(Path::new(OsStr::from_bytes(&file.path)), false)?;
+        digests.insert(fstat(&found)?.st_ino, file.digest);
+    }
+    Ok(digests)
+}
+
 fn open(dir: &Path) -> Result<Tree, BuildError> {
     let files = dir.join(FILES);
     let made = fs::create_dir_all(&files).and_then(|()| Tree::open(&files));

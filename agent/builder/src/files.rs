@@ -42,7 +42,7 @@ impl Build {
         };
         let layers = stage.layers.iter().rev().map(|layer| self.building.path(layer)).collect();
         let digest = stage.layers.last().map_or_else(|| Digest::of(b""), |layer| layer.chain);
-        Ok(Files { layers, digest })
+        Ok(Files { layers, digest, is_context: false })
     }
 
     pub(super) fn work_dir(&self) -> Result<PathBuf, BuildError> {
@@ -126,7 +126,7 @@ impl Build {
         let found = blocking_in_place(|| {
             let tree = files.open(work).map_err(BuildError::io("open the sources"))?;
             let paths: Vec<PathBuf> = sources(&tree, step)?.into_iter().map(|(path, _)| path).collect();
-            content::digest(&tree, &paths, exclude, step.parents).map_err(BuildError::io("read the sources"))
+            content::digest(files, &tree, &paths, exclude, step.parents).map_err(BuildError::io("read the sources"))
         })?;
         self.building.remember_content(key, found);
         Ok(Some(found))

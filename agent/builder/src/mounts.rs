@@ -117,7 +117,7 @@ impl Build {
         let work = self.work_dir()?;
         let found = blocking_in_place(|| {
             let tree = files.open(&work)?;
-            content::digest(&tree, &[PathBuf::from(&mount.source)], &Ignore::default(), false)
+            content::digest(&files, &tree, &[PathBuf::from(&mount.source)], &Ignore::default(), false)
         });
         let found = found.map_err(|source| BuildError::MountSource { path: mount.source.clone(), source })?;
         self.building.remember_content(key, found);

@@ -414,6 +414,6 @@ impl Build {
             Some(dir) => dir,
             None => context::receive(contexts, digest, name, &self.caller).await?,
         };
-        Ok(Files { layers: vec![dir], digest })
+        Ok(Files { layers: vec![dir], digest, is_context: true })
     }
 }

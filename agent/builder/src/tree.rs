@@ -211,6 +211,8 @@ pub(super) struct Files {
     /// Topmost layer first.
     pub(super) layers: Vec<PathBuf>,
     pub(super) digest: Digest,
+    /// Whether the only layer is an uploaded build context, which has a file list.
+    pub(super) is_context: bool,
 }
 
 impl Files {

@@ -105,3 +105,23 @@ fn what_is_not_as_it_was_announced_is_refused() {
     let error = Delivery::begin(&contexts, Digest::of(b"x"), &contexts.join("y"), &mut &b""[..]).unwrap_err();
     assert!(matches!(error, BuildError::ListMismatch), "{error}");
 }
+
+#[test]
+fn the_content_digest_takes_large_files_from_the_list() {
+    let contexts = tempfile::tempdir().unwrap();
+    let digest = |dir: &Path, is_context| {
+        let files = crate::tree::Files { layers: vec![dir.to_owned()], digest: Digest::of(b""), is_context };
+        crate::content::digest(&files, &Tree::open(dir).unwrap(), &["/".into()], &Default::default(), false).unwrap()
+    };
+    let [first, edited] = ["a", "b"].map(|letter| {
+        let text = letter.repeat(1 << 20);
+        deliver(contexts.path(), &[file("large", &text)], &text).unwrap().1
+    });
+    let expected = digest(&first, false);
+    assert_eq!(digest(&first, true), expected, "a stage with the same files has the same digest");
+    assert_ne!(digest(&edited, true), expected, "the edit has kept the size and the time");
+    // Nothing writes to a context's files. Doing so here shows whether the file is read.
+    fs::write(first.join("large"), "c".repeat(1 << 20)).unwrap();
+    assert_eq!(digest(&first, true), expected);
+    assert_ne!(digest(&first, false), expected);
+}
