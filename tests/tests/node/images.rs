@@ -8,6 +8,7 @@ mod import;
 mod limited;
 mod login;
 pub(crate) mod registry;
+mod repeated_work;
 mod ssh;
 mod surroundings;
 
