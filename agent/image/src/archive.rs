@@ -24,6 +24,7 @@ use oci_spec::image::{Descriptor, ImageManifest, MediaType};
 use roster_archive::{
     create::write_content,
     read::{Entry, TarReader, Trailer, printable, relative_path},
+    tar_split::PATCH_PREFIX,
 };
 use roster_model::image::ImageConfig;
 use serde::Deserialize;
@@ -372,7 +373,11 @@ fn add_listed(
         // A layer that is already in the store may be missing from the archive: a commit sends only the container's
         // layer.
         if !import.reuse_layer(&mut image) {
-            import.add_layer(&mut image, spool.file(layer)?.open()?, None, &printable(layer.as_bytes()))?;
+            let file = spool.file(layer)?.open()?;
+            match layer.strip_prefix(PATCH_PREFIX) {
+                Some(base) => import.add_patched_layer(&mut image, file, base, &printable(layer.as_bytes()))?,
+                None => import.add_layer(&mut image, file, None, &printable(layer.as_bytes()))?,
+            }
         }
     }
     import.add_image(image);

@@ -4,6 +4,8 @@
 //! crash are removed at the next open. Every layer is verified against the DiffID in its image's configuration, and
 //! against the digest and size of its blob if those are known.
 
+mod patch;
+
 use std::{
     collections::BTreeMap,
     fs,
@@ -11,6 +13,8 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
+
+use roster_archive::Root;
 
 use crate::{
     config::ParsedConfig,
@@ -25,7 +29,7 @@ use crate::{
     reference::Name,
     store::{Staging, Store, interrupted::UnpackedLayers, is_taken},
     tar_split::Recorder,
-    unpack,
+    unpack::{self, Destination},
 };
 
 #[derive(Debug)]
@@ -126,12 +130,24 @@ impl Import {
         blob: Option<Blob>,
         place: &str,
     ) -> Result<(), ImageError> {
+        self.add_layer_with_base(image, input, blob, place, None)
+    }
+
+    /// For `base`, see [`Destination::base`].
+    fn add_layer_with_base(
+        &mut self,
+        image: &mut Pending,
+        input: impl Read,
+        blob: Option<Blob>,
+        place: &str,
+        base: Option<&Root>,
+    ) -> Result<(), ImageError> {
         let budget = self.budget;
         let chain = image.next_chain();
         let target = self.staging.path.join(format!("layer-{}", chain.hex()));
         fs::create_dir(&target).map_err(|error| ImageError::io("create", &target, error))?;
         let growth = Arc::new(UnpackProgress::default());
-        let unpacked = self.unpack(image, input, blob, place, &target, &growth);
+        let unpacked = self.unpack(image, input, blob, place, Destination { directory: &target, base }, &growth);
         growth.end(unpacked.is_ok());
         let size = match unpacked {
             Ok(size) => size,
@@ -158,7 +174,8 @@ impl Import {
         let recipe = recipe_of(&target);
         let recorder = Recorder::create(&recipe, Arc::default());
         let recorder = recorder.map_err(|error| ImageError::io("write", &recipe, error))?;
-        let found = unpack::unpack(input, place, &target, &[], &mut self.budget, limits, Some(recorder))?;
+        let found =
+            unpack::unpack(input, place, Destination::new(&target), &[], &mut self.budget, limits, Some(recorder))?;
         let chain = Digest::chain(None, found.diff);
         self.unpacked.insert(chain, (LayerRecord { chain, size: found.size }, target.clone()));
         Ok((found.diff, target))
@@ -171,12 +188,13 @@ impl Import {
         input: impl Read,
         blob: Option<Blob>,
         place: &str,
-        target: &Path,
+        destination: Destination<'_>,
         growth: &Arc<UnpackProgress>,
     ) -> Result<u64, ImageError> {
         let lowers: Vec<PathBuf> = image.layers.iter().map(|layer| self.path_of(layer.chain)).collect();
         // Downloads start on their own, whereas a user who loads an image may need the reserve for a repair.
         let limits = &Limits { keeps_reserve: self.origin != Some(Origin::Given), ..self.store.limits.clone() };
+        let target = destination.directory;
         let recipe = recipe_of(target);
         let recorder = Recorder::create(&recipe, growth.clone());
         let recorder = recorder.map_err(|error| ImageError::io("write", &recipe, error))?;
@@ -186,7 +204,7 @@ impl Import {
             let growing = PartialLayer { growth: growth.clone(), aside: (recipe, target.to_owned()), place };
             inflight.reach(image.layers.len(), Layer::Growing(Arc::new(growing)));
         }
-        let found = unpack::unpack(input, place, target, &lowers, &mut self.budget, limits, Some(recorder))?;
+        let found = unpack::unpack(input, place, destination, &lowers, &mut self.budget, limits, Some(recorder))?;
         let mismatch = |what: &str, expected: Digest, found: Digest| ImageError::DigestMismatch {
             what: format!("{what} {place}"),
             expected: expected.to_string(),

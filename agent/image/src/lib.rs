@@ -354,7 +354,7 @@ impl Image {
 pub fn unpack_layer(layer: impl io::Read, target: &Path) -> Result<u64, ImageError> {
     let limits = Limits::default();
     let mut budget = limits.unpacked_bytes;
-    Ok(unpack::unpack(layer, "the layer", target, &[], &mut budget, &limits, None)?.size)
+    Ok(unpack::unpack(layer, "the layer", unpack::Destination::new(target), &[], &mut budget, &limits, None)?.size)
 }
 
 /// This host's platform, as Dockerfiles see it.

@@ -2,11 +2,7 @@
 //! into.
 //!
 //! It holds everything in the archive except file contents: headers, their order, and padding. Compressed, that is a
-//! few bytes per file.
-//!
-//! ```text
-//! zstd( { 0 LENGTH BYTES | 1 LENGTH PATH SIZE }* )     numbers: 8 bytes, little-endian; paths: relative to the layer
-//! ```
+//! few bytes per file. A recipe is one zstd stream of the records in [`roster_archive::tar_split`].
 //!
 //! The content of a sparse file, and of a file that a later entry replaces, is stored in the recipe itself. A layer
 //! that replaces more files than can be tracked in memory gets no recipe.
@@ -14,26 +10,24 @@
 use std::{
     cell::RefCell,
     collections::HashMap,
-    ffi::OsString,
     fmt,
     fs::{self, File},
     io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write},
-    os::unix::ffi::{OsStrExt, OsStringExt},
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use nix::{fcntl::OFlag, sys::stat::SFlag};
-use roster_archive::{Node, Root, fd::file_type};
+use roster_archive::{
+    Node, Root,
+    fd::file_type,
+    tar_split::{self, Part, write_content, write_literal},
+};
 
 use crate::progress::UnpackProgress;
 
-const LITERAL: u8 = 0;
-const CONTENT: u8 = 1;
 /// Literal bytes are buffered up to this size before they are written.
 const PIECE: usize = 64 << 10;
-/// Maximum length of a path.
-const MAX_PATH: u64 = 4096;
 /// Memory limit for tracking files that later entries replace.
 const REPLACED_BYTES: usize = 16 << 20;
 /// Bytes of the archive between progress notifications to streaming readers.
@@ -217,20 +211,6 @@ fn encoder(path: &Path) -> io::Result<Encoder> {
     zstd::Encoder::new(BufWriter::new(File::create_new(path)?), LEVEL)
 }
 
-fn write_literal(out: &mut Encoder, bytes: &[u8]) -> io::Result<()> {
-    out.write_all(&[LITERAL])?;
-    out.write_all(&(bytes.len() as u64).to_le_bytes())?;
-    out.write_all(bytes)
-}
-
-fn write_content(out: &mut Encoder, path: &Path, size: u64) -> io::Result<()> {
-    let path = path.as_os_str().as_bytes();
-    out.write_all(&[CONTENT])?;
-    out.write_all(&(path.len() as u64).to_le_bytes())?;
-    out.write_all(path)?;
-    out.write_all(&size.to_le_bytes())
-}
-
 impl fmt::Debug for Recorder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Recorder").field("path", &self.path).finish_non_exhaustive()
@@ -293,33 +273,6 @@ pub(super) fn reassemble<C: Read>(
     })
 }
 
-enum Part<'p> {
-    Literal(&'p [u8]),
-    Content(PathBuf, u64),
-}
-
 fn read(recipe: impl Read, each: &mut dyn FnMut(Part<'_>) -> io::Result<()>) -> io::Result<()> {
-    let mut input = BufReader::new(zstd::Decoder::new(recipe)?);
-    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the layer's tar-split data is damaged");
-    let mut kind = [0];
-    while input.read(&mut kind)? == 1 {
-        let length = number(&mut input)?;
-        let most = if kind[0] == CONTENT { MAX_PATH } else { 2 * PIECE as u64 + (1 << 20) };
-        if length > most || kind[0] > CONTENT {
-            return Err(damaged());
-        }
-        let mut bytes = vec![0; usize::try_from(length).map_err(|_| damaged())?];
-        input.read_exact(&mut bytes)?;
-        match kind[0] {
-            LITERAL => each(Part::Literal(&bytes))?,
-            _ => each(Part::Content(OsString::from_vec(bytes).into(), number(&mut input)?))?,
-        }
-    }
-    Ok(())
-}
-
-fn number(input: &mut impl Read) -> io::Result<u64> {
-    let mut bytes = [0; 8];
-    input.read_exact(&mut bytes)?;
-    Ok(u64::from_le_bytes(bytes))
+    tar_split::read(BufReader::new(zstd::Decoder::new(recipe)?), each)
 }

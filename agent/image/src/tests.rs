@@ -9,6 +9,7 @@ mod hostile;
 mod layers;
 mod lifecycle;
 mod p2p;
+mod patch;
 mod registry;
 mod resume;
 mod save;

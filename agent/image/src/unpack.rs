@@ -9,6 +9,7 @@
 //! expose the host's disks, so they are skipped with a debug log. The one exception is the character device 0/0, a
 //! whiteout.
 
+mod base;
 mod layer;
 mod read_ahead;
 mod route;
@@ -19,7 +20,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use roster_archive::read::{TarReader, Trailer};
+use roster_archive::{
+    Root,
+    read::{TarReader, Trailer},
+};
 
 use self::{layer::Layer, read_ahead::read_ahead};
 use crate::{
@@ -43,23 +47,38 @@ pub(super) struct Unpacked {
     pub(super) size: u64,
 }
 
-/// Unpacks a layer (tar, plain or compressed) into the empty directory `target`. `lowers` are the layers below, lowest
-/// first. `budget` is the number of uncompressed bytes allowed, and is decremented. `recorder` records the tar-split
-/// data, if possible.
+/// Where a layer's files are stored.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Destination<'d> {
+    /// An empty directory.
+    pub(super) directory: &'d Path,
+    /// Another layer of the store. A file that is the same in it becomes a hard link to that one.
+    pub(super) base: Option<&'d Root>,
+}
+
+impl<'d> Destination<'d> {
+    pub(super) fn new(directory: &'d Path) -> Self {
+        Self { directory, base: None }
+    }
+}
+
+/// Unpacks a layer (tar, plain or compressed). `lowers` are the layers below, lowest first. `budget` is the number of
+/// uncompressed bytes allowed, and is decremented. `recorder` records the tar-split data, if possible.
 pub(super) fn unpack(
     input: impl Read,
     place: &str,
-    target: &Path,
+    destination: Destination<'_>,
     lowers: &[PathBuf],
     budget: &mut u64,
     limits: &Limits,
     recorder: Option<Recorder>,
 ) -> Result<Unpacked, ImageError> {
+    let target = destination.directory;
     let failed = |error| ImageError::reading(place, error);
     let extract = |plain: &mut dyn Read| {
         let plain = Guarded::new(plain, limits.keeps_reserve.then_some(target));
         let plain = Budgeted { inner: plain, left: budget, limit: limits.unpacked_bytes, place };
-        extract(plain, place, target, lowers, limits, recorder)
+        extract(plain, place, destination, lowers, limits, recorder)
     };
     match CompressionFormat::of(input).map_err(failed)? {
         // Hash only once: hashing is most of the work, and without compression both digests are the same.
@@ -80,7 +99,7 @@ pub(super) fn unpack(
 fn extract(
     plain: impl Read,
     place: &str,
-    target: &Path,
+    destination: Destination<'_>,
     lowers: &[PathBuf],
     limits: &Limits,
     recorder: Option<Recorder>,
@@ -88,7 +107,7 @@ fn extract(
     let recipe = recorder.as_ref().map(|recorder| recorder.path().to_owned()).unwrap_or_default();
     let recorder = recorder.map(RefCell::new);
     let mut plain = Recorded { inner: Hashing::new(plain), recorder: recorder.as_ref() };
-    let mut layer = Layer::begin(target, lowers, place, limits, recorder.as_ref())?;
+    let mut layer = Layer::begin(destination, lowers, place, limits, recorder.as_ref())?;
     let mut tar = TarReader::new(&mut plain, Trailer::Optional, limits.tar(limits.layer_entries));
     while let Some(entry) = tar.next_entry().map_err(|error| ImageError::tar(place, error))? {
         layer.add(&entry, tar.content())?;

@@ -20,10 +20,15 @@ pub fn config(mut fields: Value, layer: &[u8]) -> String {
 
 /// An image archive in the format of `docker save`.
 pub fn archive(name: &str, config: &str, layer: &[u8]) -> io::Result<Bytes> {
+    archive_with_layer_name(name, config, "layer.tar", layer)
+}
+
+/// Like [`archive`], with this file name for the layer.
+pub fn archive_with_layer_name(name: &str, config: &str, layer_name: &str, layer: &[u8]) -> io::Result<Bytes> {
     let mut bytes = Vec::new();
     let config = ("config.json", config.as_bytes());
-    let mut archive = ImageArchive::begin(&mut bytes, &[name.to_owned()], config, &["layer.tar"])?;
-    archive.add("layer.tar", layer.len() as u64, |to| to.write_all(layer))?;
+    let mut archive = ImageArchive::begin(&mut bytes, &[name.to_owned()], config, &[layer_name])?;
+    archive.add(layer_name, layer.len() as u64, |to| to.write_all(layer))?;
     archive.finish()?;
     Ok(bytes.into())
 }

@@ -2,6 +2,7 @@
 //! or hides that the checkout was renamed.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     env, fs, io,
     os::unix::{ffi::OsStrExt, fs::MetadataExt},
@@ -11,7 +12,7 @@ use std::{
 
 use roster_ctl_common::{error::Error, image_archive::hex};
 use roster_model::id::StackName;
-use roster_project_files::history::Fetched;
+use roster_project_files::{history::Fetched, listing::Listing};
 use roster_util::atomic::{self, Durability};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -63,6 +64,34 @@ impl Comparison {
     pub(crate) fn save(&self, source: &Path) {
         // Without a writable cache, the next command reads the files again.
         _ = CacheFile::comparison(source).write(self);
+    }
+}
+
+/// The last image that was uploaded from a source. An ID determines its image's files, so this cannot become outdated.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct UploadedImage<'a> {
+    id: String,
+    listing: Cow<'a, Listing>,
+}
+
+impl<'a> UploadedImage<'a> {
+    /// `None` unless the source's last image has this ID.
+    pub(crate) fn read_listing(source: &Path, id: &str) -> Option<Listing> {
+        let this: Self = CacheFile::new("uploaded", source).read();
+        (this.id == id).then(|| this.listing.into_owned())
+    }
+
+    /// The files of an image of `source`, from the cache or else from a node. `None` if no node has the image.
+    pub(crate) async fn list_files(source: &Path, id: &str, nodes: &NodeFiles) -> Option<Listing> {
+        match Self::read_listing(source, id) {
+            Some(listing) => nodes.has_image(id, "").await.then_some(listing),
+            None => nodes.list_image(id).await,
+        }
+    }
+
+    pub(crate) fn save(source: &Path, id: &str, listing: &'a Listing) {
+        // Without a writable cache, or with a name that is not UTF-8, the next apply gets the listing from a node.
+        _ = CacheFile::new("uploaded", source).write(&Self { id: id.to_owned(), listing: Cow::Borrowed(listing) });
     }
 }
 

@@ -35,7 +35,7 @@ use roster_model::spec::{Mount, sent_files::is_never_sent};
 use roster_project_files::{listing::join, merge::difference};
 
 use self::{
-    cache::LeftOut,
+    cache::{LeftOut, UploadedImage},
     cluster::Cluster,
     decision::{Candidate, Local, Treatment},
     mounts::StoredMount,
@@ -256,7 +256,7 @@ impl ProjectFiles {
         let Some(nodes) = &self.nodes else { return Ok(()) };
         for (index, update) in self.updates.iter().enumerate().filter(|(_, update)| update.is_ignored()) {
             if ignored::is_wanted(update, &loaded.stack, &self.cluster, nodes, consent).await? {
-                update.renew_images(&mut loaded.stack, sent, &self.cluster)?;
+                update.renew_images(&mut loaded.stack, sent, &self.cluster);
                 self.additions.push(index);
             }
         }
@@ -268,7 +268,7 @@ impl ProjectFiles {
         let Some(nodes) = &self.nodes else { return };
         for mount in &loaded.sent {
             if let Some((deployed, listing)) = sent.report(loaded, mount, quiet)
-                && let Some(before) = nodes.list_image(deployed).await
+                && let Some(before) = UploadedImage::list_files(&mount.source, deployed, nodes).await
             {
                 let source = Path::new(".").join(mount.source.strip_prefix(&loaded.directory).unwrap_or(&mount.source));
                 let name = |path: &Path| join(&source, path).display().to_string();

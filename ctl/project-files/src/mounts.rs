@@ -16,8 +16,6 @@ use roster_model::{
     },
 };
 
-use crate::sent_files::covered_paths;
-
 /// Further names are only counted.
 const MAX_NAMES: usize = 5;
 
@@ -140,4 +138,11 @@ pub fn names(names: impl IntoIterator<Item = String>) -> String {
     let more = names.len().saturating_sub(MAX_NAMES);
     let listed = Vec::from_iter(names.into_iter().take(MAX_NAMES)).join(", ");
     if more > 0 { format!("{listed} and {more} more") } else { listed }
+}
+
+/// The paths below the mount's source at which its service has other mounts.
+pub(crate) fn covered_paths(loaded: &Loaded, mount: &SentMount) -> BTreeSet<PathBuf> {
+    let mounts = loaded.stack.services.get(&mount.service).into_iter().flat_map(|spec| &spec.task.mounts);
+    let others = mounts.map(Mount::target).filter(|target| *target != mount.target);
+    others.filter_map(|target| target.strip_prefix(&mount.target).ok()).map(Path::to_owned).collect()
 }

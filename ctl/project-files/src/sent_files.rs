@@ -1,14 +1,15 @@
 //! Packs the sources of bind mounts into images, and loads those into the cluster.
 
 mod data;
+mod patch;
+mod upload;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
-    time::Duration,
+    sync::Arc,
 };
 
-use bytes::Bytes;
 use roster_client::{Client, ConnectOptions, Transport};
 use roster_compose::{Loaded, SentMount};
 use roster_ctl_common::{
@@ -20,29 +21,23 @@ use roster_ctl_common::{
 };
 use roster_model::{
     id::ServiceName,
-    spec::{
-        Mount,
-        sent_files::{NAME_PREFIX, short_id},
-    },
+    spec::{Mount, sent_files::short_id},
 };
 use roster_project_files::{
     layer::{self, Files, Layer, Owner},
-    listing::Listing,
+    listing::{Listing, content_digest},
 };
-use roster_proto::wire;
 use serde_json::json;
 
 pub(crate) use self::data::exclude_data;
-
-/// After this time, uploading the image again is likely to be faster than waiting for a node that does not respond.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::{cache::UploadedImage, mounts::covered_paths};
 
 /// The source, its covered paths, and the checkout's owner if the image does not depend on it.
 type ImageKey = (PathBuf, BTreeSet<PathBuf>, Option<Owner>);
 
 #[derive(Debug, Default)]
 pub struct SentFiles {
-    images: BTreeMap<ImageKey, (Image, Listing)>,
+    images: BTreeMap<ImageKey, Image>,
     /// The images for stored directories and plain containers, by ID.
     others: BTreeMap<String, Image>,
     /// The IDs of the images that the stack mounts now, by service and target.
@@ -53,9 +48,10 @@ pub struct SentFiles {
 pub struct Image {
     pub id: String,
     source: PathBuf,
-    archive: Bytes,
-    /// The total size of the files.
-    size: u64,
+    config: String,
+    layer: Arc<Layer>,
+    /// The ID of a deployed image with earlier versions of the files.
+    base: Option<String>,
 }
 
 /// Whether the source is readable and within the limits.
@@ -63,32 +59,30 @@ pub fn is_sendable(source: &Path) -> bool {
     Files::find(source, &BTreeSet::new()).and_then(|files| files.list()).is_ok()
 }
 
-/// The paths below the mount's source at which its service has other mounts.
-pub(crate) fn covered_paths(loaded: &Loaded, mount: &SentMount) -> BTreeSet<PathBuf> {
-    let mounts = loaded.stack.services.get(&mount.service).into_iter().flat_map(|spec| &spec.task.mounts);
-    let others = mounts.map(Mount::target).filter(|target| *target != mount.target);
-    others.filter_map(|target| target.strip_prefix(&mount.target).ok()).map(Path::to_owned).collect()
-}
-
 impl Image {
-    fn pack(
-        source: &Path,
-        covered: &BTreeSet<PathBuf>,
-        checkout_owner: Option<Owner>,
-    ) -> Result<(Self, Listing), Error> {
+    fn pack(source: &Path, covered: &BTreeSet<PathBuf>, checkout_owner: Option<Owner>) -> Result<Self, Error> {
         let layer = Files::find_visible(source, &BTreeSet::new(), covered)?.pack(checkout_owner, &BTreeSet::new())?;
-        Ok((Self::new(source, &layer, None)?, layer.listing))
+        Ok(Self::new(source, &Arc::new(layer), None))
     }
 
     /// With `replaced`, the image gets another ID than that one, even if it has the same files.
-    pub fn new(source: &Path, layer: &Layer, replaced: Option<&str>) -> Result<Self, Error> {
+    pub fn new(source: &Path, layer: &Arc<Layer>, replaced: Option<&str>) -> Self {
         let settings = replaced.map_or_else(|| json!({}), |id| json!({"Labels": {"roster.replaces": id}}));
         // Without an architecture, every node accepts the image as its own.
         let config = image_archive::config(json!({"config": settings, "os": "linux"}), &layer.tar);
         let id = format!("sha256:{}", image_archive::hex(config.as_bytes()));
-        let archive = image_archive::archive(&format!("{NAME_PREFIX}{}", short_id(&id)), &config, &layer.tar)
-            .map_err(|error| Error::io(format!("cannot pack {}", source.display()), error))?;
-        Ok(Self { id, source: source.to_owned(), archive, size: layer.size })
+        Self { id, source: source.to_owned(), config, layer: Arc::clone(layer), base: replaced.map(str::to_owned) }
+    }
+
+    /// Lets the upload leave out the contents that the image with this ID has.
+    pub(crate) fn with_base(self, base: Option<&str>) -> Self {
+        Self { base: base.map(str::to_owned), ..self }
+    }
+
+    /// Whether the image with this ID is known to have other files, whatever their owners are.
+    fn is_edit_of(&self, id: &str) -> bool {
+        let listing = UploadedImage::read_listing(&self.source, id);
+        listing.is_some_and(|listing| content_digest(&listing) != content_digest(&self.layer.listing))
     }
 }
 
@@ -129,20 +123,28 @@ impl SentFiles {
         let checkout = source.parent().filter(|_| *source != loaded.directory).unwrap_or(source);
         let checkout_owner = mount.read_only.then(|| layer::owner(checkout)).transpose()?;
         let key = (source.clone(), covered.clone(), checkout_owner);
-        let packed =
-            if self.images.contains_key(&key) { None } else { Some(Image::pack(source, &covered, checkout_owner)?) };
-        let id = packed.as_ref().unwrap_or_else(|| &self.images[&key]).0.id.clone();
-        // Earlier releases kept all owners. Their image stays until the files change, so that nothing restarts.
         let deployed = self.deployed.get(&(mount.service.clone(), mount.target.clone()));
-        if let Some(deployed) = deployed.filter(|deployed| mount.read_only && **deployed != id) {
+        let image = match self.images.get(&key) {
+            Some(image) => image.clone(),
+            None => Image::pack(source, &covered, checkout_owner)?,
+        };
+        // Earlier releases kept all owners. Their image stays until the files change, so that nothing restarts.
+        if let Some(deployed) = deployed
+            && mount.read_only
+            && *deployed != image.id
+            && !image.is_edit_of(deployed)
+        {
             let with_owners = Image::pack(source, &covered, None)?;
-            if with_owners.0.id == *deployed {
+            if with_owners.id == *deployed {
                 self.images.insert((source.clone(), covered, None), with_owners);
                 return Ok(deployed.clone());
             }
         }
-        self.images.extend(packed.map(|image| (key, image)));
-        Ok(id)
+        let image = self.images.entry(key).or_insert(image);
+        if image.base.is_none() {
+            image.base = deployed.cloned();
+        }
+        Ok(image.id.clone())
     }
 
     /// Adds an image to those that are uploaded, and returns its ID.
@@ -152,7 +154,7 @@ impl SentFiles {
 
     /// Returns the ID of the source's image.
     pub fn pack_source(&mut self, source: &Path) -> Result<String, Error> {
-        Ok(self.add(Image::pack(source, &BTreeSet::new(), None)?.0))
+        Ok(self.add(Image::pack(source, &BTreeSet::new(), None)?))
     }
 
     /// Warns about a writable mount. Unless `quiet`, says if it gets other files, and returns the image that they replace
@@ -160,7 +162,7 @@ impl SentFiles {
     pub fn report(&self, loaded: &Loaded, mount: &SentMount, quiet: bool) -> Option<(&str, &Listing)> {
         let SentMount { service, source, target, read_only, .. } = mount;
         let (_, id) = loaded.stack.services.get(service)?.task.sent_files().find(|(mounted, _)| mounted == target)?;
-        let (image, listing) = self.images.values().find(|(image, _)| image.id == id)?;
+        let layer = &self.images.values().find(|image| image.id == id)?.layer;
         let deployed = self.deployed.get(&(service.clone(), target.clone())).map(String::as_str);
         let service = format!("{}/{service}", loaded.stack.name);
         let (source, target) = (clean(&source.to_string_lossy()), clean(&target.to_string_lossy()));
@@ -173,8 +175,8 @@ impl SentFiles {
         if quiet || deployed == Some(id) {
             return None;
         }
-        anstream::eprintln!("{service}: {source} is sent for {target} ({}, {})", short_id(id), bytes(image.size));
-        Some((deployed?, listing))
+        anstream::eprintln!("{service}: {source} is sent for {target} ({}, {})", short_id(id), bytes(layer.size));
+        Some((deployed?, &layer.listing))
     }
 
     /// Uploads the images that the cluster does not have yet.
@@ -186,22 +188,8 @@ impl SentFiles {
     }
 
     pub async fn upload_over(&self, transport: &Transport) -> Result<(), Error> {
-        let mut client = roster_client::control_over(transport.clone());
-        let mut library = roster_client::library_over(transport.clone());
-        for image in self.images.values().map(|(image, _)| image).chain(self.others.values()) {
-            let request = wire::InspectImageRequest { reference: image.id.clone(), node: String::new() };
-            // If the lookup fails for another reason than a missing image, the upload reports it.
-            if let Ok(Ok(_)) = tokio::time::timeout(LOOKUP_TIMEOUT, library.inspect(request)).await {
-                continue;
-            }
-            let header = wire::LoadImageHeader { nodes: Vec::new(), on_demand: true, import: None };
-            match image_archive::load(&mut client, header, image.archive.clone()).await {
-                Ok(problems) => warn_of(&problems),
-                Err(Error::Refused(reason) | Error::Unavailable(reason)) => {
-                    return Err(Error::Refused(format!("cannot send {}: {reason}", image.source.display())));
-                }
-                Err(error) => return Err(error),
-            }
+        for image in self.images.values().chain(self.others.values()) {
+            image.upload(transport).await?;
         }
         Ok(())
     }
@@ -227,7 +215,7 @@ mod tests {
             sent.deployed.extend(deployed.map(|id| ((mount.service.clone(), mount.target.clone()), id.clone())));
             sent.pack_mount(mount, &loaded).unwrap()
         };
-        let earlier = Image::pack(&file, &BTreeSet::new(), None).unwrap().0.id;
+        let earlier = Image::pack(&file, &BTreeSet::new(), None).unwrap().id;
         assert_ne!(packed(None), earlier);
         assert_eq!(packed(Some(&earlier)), earlier);
         fs::write(&file, "second").unwrap();

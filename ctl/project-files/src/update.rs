@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use roster_compose::{SentMount, has_content};
@@ -17,7 +18,7 @@ use roster_project_files::{
 use tonic::Code;
 
 use crate::{
-    cache::{CacheFile, Comparison, FetchHistory, LeftOut},
+    cache::{CacheFile, Comparison, FetchHistory, LeftOut, UploadedImage},
     cluster::Cluster,
     consent::Consent,
     git,
@@ -40,7 +41,7 @@ pub(crate) struct Update {
     /// What is not sent, and no earlier apply has warned of.
     pub(crate) unreported: LeftOut,
     /// Set if the source has files, but Git ignores them all. It has at most placeholders.
-    ignored_layer: Option<Layer>,
+    ignored_layer: Option<Arc<Layer>>,
     /// The source is empty, so the files that were sent earlier stay.
     pub(crate) keeps_earlier_files: bool,
     /// The user has deleted the last files of the source. A commit has them.
@@ -80,13 +81,14 @@ impl Packer<'_> {
             update.mounts.iter().for_each(|mount| self.assign(mount, &image));
             return Ok(update);
         }
-        let layer = files.pack(None, &mount_points)?;
+        let layer = Arc::new(files.pack(None, &mount_points)?);
         let is_empty = !listing::has_content(&layer.listing);
         let is_ignored = is_empty && !update.ignored.is_empty() && has_content(source).unwrap_or(source.exists());
         if update.is_new && is_writable && source == first.root {
             self.confirm_new(&first, is_empty)?;
         }
-        let image = Image::new(source, &layer, None)?;
+        let base = update.mounts.iter().find_map(|mount| self.cluster.deployed_image(&mount.project.mount));
+        let image = Image::new(source, &layer, None).with_base(base);
         let ids = self.choose_images(&mut update, &image.id, &layer).await;
         self.compare(&mut update, &layer, &left_out).await?;
         let digest = content_digest(&layer.listing);
@@ -100,7 +102,7 @@ impl Packer<'_> {
                 preview.differs_from(&layer.listing) && preview.merged_images.get(service.as_str()) == Some(&id)
             };
             if !is_empty && update.previews.values().any(has_drifted) {
-                id = self.sent.add(Image::new(source, &layer, Some(&id))?);
+                id = self.sent.add(Image::new(source, &layer, Some(&id)));
                 update.is_changed = true;
             } else if id == image.id {
                 self.sent.add(image.clone());
@@ -179,7 +181,7 @@ impl Packer<'_> {
             let mut kept = self.cluster.deployed_image(&mount.project.mount).filter(|_| is_same_mount);
             if let Some(deployed) = kept.filter(|deployed| *deployed != packed) {
                 if !listings.contains_key(deployed) {
-                    listings.insert(deployed, self.nodes.list_image(deployed).await);
+                    listings.insert(deployed, UploadedImage::list_files(mount.source(), deployed, self.nodes).await);
                 }
                 // Another checkout lacks the data that the directory began with, which is no reason to delete it.
                 let (listed, is_empty) = (listings[deployed].as_ref(), !listing::has_content(&layer.listing));
@@ -247,22 +249,16 @@ impl Update {
     }
 
     /// Gives the deployed mounts of an ignored source a new image ID, so that their replicas restart as after an edit.
-    pub(crate) fn renew_images(
-        &self,
-        stack: &mut StackSpec,
-        sent: &mut SentFiles,
-        cluster: &Cluster,
-    ) -> Result<(), Error> {
-        let Some(layer) = &self.ignored_layer else { return Ok(()) };
+    pub(crate) fn renew_images(&self, stack: &mut StackSpec, sent: &mut SentFiles, cluster: &Cluster) {
+        let Some(layer) = &self.ignored_layer else { return };
         for mount in self.mounts.iter().map(|stored| &stored.project.mount) {
             let service = stack.services.get_mut(&mount.service);
             if let Some(files) = service.and_then(|spec| spec.task.volume_files.get_mut(&mount.target))
                 && cluster.deployed_image(mount) == Some(&files.image)
             {
-                files.image = sent.add(Image::new(&mount.source, layer, Some(&files.image))?);
+                files.image = sent.add(Image::new(&mount.source, layer, Some(&files.image)));
             }
         }
-        Ok(())
     }
 
     /// Whether the empty source lacks these deployed files because the user has deleted them.

@@ -26,6 +26,7 @@ pub mod pack;
 pub mod read;
 pub mod remove;
 mod root;
+pub mod tar_split;
 pub mod unpack;
 pub mod write;
 mod xattr_key;

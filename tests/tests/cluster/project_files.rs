@@ -2,6 +2,7 @@
 
 mod django;
 mod edits;
+mod patches;
 mod paths;
 mod repairs;
 mod snapshots;

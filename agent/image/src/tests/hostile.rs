@@ -477,7 +477,7 @@ proptest! {
         let limits = tight();
         let mut budget = limits.unpacked_bytes;
         // Success and failure are both fine: the test only checks which paths were touched.
-        let _ = crate::unpack::unpack(&layer[..], "a layer", &target, &[], &mut budget, &limits, None);
+        let _ = crate::unpack::unpack(&layer[..], "a layer", crate::unpack::Destination::new(&target), &[], &mut budget, &limits, None);
         let names = |path: &std::path::Path| std::fs::read_dir(path).unwrap().count();
         assert_eq!((names(dir.path()), names(&dir.path().join("outer"))), (1, 1));
     }

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::ImageStore;
 
-async fn saved(store: &ImageStore, name: &str, base: &str) -> Vec<u8> {
+pub(super) async fn saved(store: &ImageStore, name: &str, base: &str) -> Vec<u8> {
     let saving = store.saving(name, base, &[], false).await.unwrap();
     let mut archive = Vec::new();
     saving.write(&mut archive).unwrap();

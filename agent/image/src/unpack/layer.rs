@@ -27,7 +27,11 @@ use roster_archive::{
 };
 use tar::EntryType;
 
-use super::route::{self, ResolveError};
+use super::{
+    Destination,
+    base::{Base, Outcome},
+    route::{self, ResolveError},
+};
 use crate::{
     error::ImageError,
     limits::Limits,
@@ -47,6 +51,7 @@ pub(super) struct Layer<'l> {
     root: Root,
     /// The layers below, topmost first.
     lowers: Vec<Root>,
+    base: Option<Base<'l>>,
     place: &'l str,
     limits: &'l Limits,
     recorder: Option<&'l RefCell<Recorder>>,
@@ -58,15 +63,17 @@ pub(super) struct Layer<'l> {
 
 impl<'l> Layer<'l> {
     pub(super) fn begin(
-        target: &Path,
+        destination: Destination<'l>,
         lowers: &[PathBuf],
         place: &'l str,
         limits: &'l Limits,
         recorder: Option<&'l RefCell<Recorder>>,
     ) -> Result<Self, ImageError> {
         let open = |path: &Path| Root::layer(path).map_err(|error| ImageError::io("open", path, error));
-        let (root, lowers) = (open(target)?, lowers.iter().rev().map(|lower| open(lower)).collect::<Result<_, _>>()?);
-        let mut layer = Self { root, lowers, place, limits, recorder, times: Vec::new(), path_bytes: 0, size: 0 };
+        let root = open(destination.directory)?;
+        let lowers = lowers.iter().rev().map(|lower| open(lower)).collect::<Result<_, _>>()?;
+        let base = destination.base.map(Base::new);
+        let mut layer = Self { root, lowers, base, place, limits, recorder, times: Vec::new(), path_bytes: 0, size: 0 };
         layer.inherit_metadata(Path::new(""))?;
         Ok(layer)
     }
@@ -126,16 +133,38 @@ impl<'l> Layer<'l> {
         Ok(self.size)
     }
 
-    fn add_file(&mut self, parent: &Path, name: &OsStr, entry: &Entry, content: impl Read) -> Result<(), ImageError> {
+    fn add_file(
+        &mut self,
+        parent: &Path,
+        name: &OsStr,
+        entry: &Entry,
+        mut content: impl Read,
+    ) -> Result<(), ImageError> {
         let (dir, parent) = self.directory(parent)?;
         let path = parent.join(name);
         self.clear(&dir, &path)?;
         self.size += entry.size;
-        let fill = |file: &File| {
-            // A recipe can only refer to a whole file, so it holds the data of a sparse file itself.
-            if let (Some(recorder), None) = (self.recorder, &entry.sparse) {
+        let mut beginning: Box<dyn Read> = Box::new(io::empty());
+        // A recipe can only refer to a whole file, so it holds the data of a sparse file itself.
+        let mut recorder = if entry.sparse.is_none() { self.recorder } else { None };
+        // The content is declared before any of it is read. Without a base, that waits until the file exists, because
+        // other nodes may be following the recipe.
+        let mut declare_content = || {
+            if let Some(recorder) = recorder.take() {
                 recorder.borrow_mut().file(&path, entry.size);
             }
+        };
+        if let Some(base) = &mut self.base {
+            declare_content();
+            let outcome = base.link_if_same(&dir, &path, entry, &mut content);
+            match outcome.map_err(|error| ImageError::io("link", &path, error))? {
+                Outcome::Linked => return Ok(()),
+                Outcome::NotLinked(consumed) => beginning = consumed,
+            }
+        }
+        let content = beginning.chain(content);
+        let fill = |file: &File| {
+            declare_content();
             let mut pending = 0;
             create::write_content(file, &path, entry, content, |written| {
                 pending = pending % WRITEBACK_BYTES + written;
