@@ -11,7 +11,7 @@ use roster_agent_image::Archive;
 use roster_proto::wire::{self, host_path_content::Kind, volume_answer::Answer};
 use roster_util::task::{blocking, start_blocking};
 
-use super::volume_messages::{Answers, output, volume_names};
+use super::volume_messages::{Answers, identified_volume, output, volume_name, volume_names};
 use crate::session::Failure;
 
 /// Removes the copies when its request is cancelled.
@@ -52,6 +52,13 @@ pub(super) async fn hold_copies(
         removal.await;
     }
     Ok(())
+}
+
+pub(super) async fn archive_volume(runtime: &LinuxRuntime, order: wire::ArchiveVolume) -> Result<(), Failure> {
+    let (name, identity) = identified_volume(order.volume.unwrap_or_default())?;
+    let copy = volume_name(order.copy)?;
+    let moves = runtime.volume_moves();
+    Ok(blocking(move || moves.archive_for_backup(&name, identity, &copy, order.bytes)).await?)
 }
 
 pub(super) async fn inspect_path(

@@ -8,7 +8,7 @@ use roster_proto::wire::{self, volume_answer::Answer};
 use roster_sync::{Pass, Sender, SyncError};
 use roster_util::task::blocking;
 
-use super::volume_messages::{Answers, identified_volume, output};
+use super::volume_messages::{Answers, identified_volume, output, volume_name};
 use crate::session::Failure;
 
 pub(super) async fn inspect(runtime: &LinuxRuntime, place: wire::VolumePlace, answers: Answers) -> Result<(), Failure> {
@@ -24,6 +24,13 @@ pub(super) async fn inspect(runtime: &LinuxRuntime, place: wire::VolumePlace, an
     // The leader may have gone.
     _ = answers.send(output(Answer::Content(content.await?))).await;
     Ok(())
+}
+
+pub(super) async fn link(runtime: &LinuxRuntime, order: wire::LinkSnapshot) -> Result<(), Failure> {
+    let (original, identity) = identified_volume(order.original.unwrap_or_default())?;
+    let copy = volume_name(order.copy)?;
+    let moves = runtime.volume_moves();
+    Ok(blocking(move || moves.link_snapshot(&original, identity, &copy, Version(order.epoch))).await?)
 }
 
 /// The step that a chunk of the leader's request names. Any other chunk requests a pass.

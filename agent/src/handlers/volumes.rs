@@ -53,6 +53,8 @@ async fn dispatch(host: &HostHandlers, request: Request, archive: Archive, answe
         Request::Send(order) => volume_moves::send(host, order, archive, answers).await,
         Request::Rename(order) => volume_moves::rename(host, order).await,
         Request::InspectContent(place) => volume_snapshots::inspect(runtime, place, answers).await,
+        Request::LinkSnapshot(order) => volume_snapshots::link(runtime, order).await,
+        Request::ArchiveVolume(order) => volume_backups::archive_volume(runtime, order).await,
         Request::InspectPath(order) => volume_backups::inspect_path(runtime, order, answers).await,
         Request::Restore(order) => volume_restores::execute(runtime.restores(), order, archive, answers).await,
         Request::HoldCopies(copies) => volume_backups::hold_copies(runtime, copies, archive, answers).await,

@@ -32,6 +32,7 @@ mod error;
 mod fingerprint;
 mod hash;
 mod inventory;
+mod link;
 mod message;
 mod node;
 mod receiver;
@@ -49,6 +50,7 @@ pub use self::{
     error::SyncError,
     fingerprint::fingerprint,
     inventory::inventory,
+    link::link_tree,
     receiver::receive,
     sender::{
         Sender,

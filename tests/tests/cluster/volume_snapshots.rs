@@ -10,6 +10,7 @@ mod one_moment;
 mod other_clients;
 mod other_copies;
 mod rollback;
+mod unchanged;
 
 use std::{fs, path::PathBuf};
 

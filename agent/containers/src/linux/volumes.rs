@@ -18,6 +18,7 @@
 //! is tmpfs, which would lose its files: it stays mounted on `data` until the volume is removed or the host reboots.
 
 mod archive;
+mod backup_archives;
 mod backup_copies;
 mod declared;
 mod fill;
@@ -311,6 +312,11 @@ impl Volumes {
         to: impl Write + Send + 'static,
     ) -> Result<(), VolumeError> {
         let _exporting = self.exporting.of(&wanted.name);
+        let step = || failed(format!("read the archive {}", wanted.name));
+        let (this, name) = (Arc::clone(self), wanted.name.clone());
+        if let Some(file) = blocking(move || this.open_backup_archive(&name)).await.map_err(step())? {
+            return blocking(move || archive::copy(file, to)).await.map_err(step());
+        }
         let volume = self.mount(wanted).await?;
         blocking(move || Ok(archive::write(&volume.path, to)?)).await
     }

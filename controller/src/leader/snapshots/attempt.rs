@@ -44,7 +44,7 @@ struct Source {
 pub(super) struct Destination {
     pub node: NodeId,
     pub copies: Vec<Arc<VolumeCopy>>,
-    /// The connection that fills the copies. There is none if the last snapshot is reused, because nothing has changed.
+    /// The connection that fills the copies. There is none if nothing has changed since an earlier snapshot.
     pub transfer: Option<Transfer>,
 }
 
@@ -100,7 +100,9 @@ impl<'a> Attempt<'a> {
         let Snapshots { cluster, broker, .. } = self.snapshots;
         let mut failure =
             Failure::Permanent("no other node can store it: they are Down, or need an upgrade".to_owned());
-        for node in self.targets()? {
+        let mut nodes = self.targets()?;
+        nodes.sort_by_key(|node| self.identical_snapshots(&cluster.read(), node).is_none());
+        for node in nodes {
             // The node may have lost the last snapshot, or have an unrecorded one that must not be overwritten.
             if let Err(error) = found_copies::search(cluster, broker, &node, None).await {
                 failure = error;
@@ -109,19 +111,29 @@ impl<'a> Attempt<'a> {
             if may_reuse && let Some(copies) = self.unchanged_snapshot(&cluster.read(), &node) {
                 return Ok(Destination { node, copies, transfer: None });
             }
+            if may_reuse && let Some(copies) = self.link_identical_snapshots(&node).await? {
+                return Ok(Destination { node, copies, transfer: None });
+            }
             let copies = self.begin(&node).await?;
             let connected = while_valid(cluster, &copies, self.connect(&copies, &node)).await;
             match connected {
                 Ok(transfer) => return Ok(Destination { node, copies, transfer: Some(transfer) }),
                 Err(error) => failure = error,
             }
-            self.snapshots.abort_incoming(&self.group.volumes, self.request.reason).await?;
-            if self.is_default_copy() {
-                self.free_space_on(&node).await?;
-            }
-            volume_copies::rename_or_delete_pending(cluster, broker, |copy| self.sources.contains_key(&copy.of)).await;
+            self.abort(&node).await?;
         }
         Err(failure)
+    }
+
+    /// Gives up the incoming copies on the node.
+    async fn abort(&self, node: &NodeId) -> Result<(), Failure> {
+        let Snapshots { cluster, broker, .. } = self.snapshots;
+        self.snapshots.abort_incoming(&self.group.volumes, self.request.reason).await?;
+        if self.is_default_copy() {
+            self.free_space_on(node).await?;
+        }
+        volume_copies::rename_or_delete_pending(cluster, broker, |copy| self.sources.contains_key(&copy.of)).await;
+        Ok(())
     }
 
     fn is_default_copy(&self) -> bool {
@@ -164,6 +176,59 @@ impl<'a> Attempt<'a> {
             copies.push(Arc::clone(copy));
         }
         Some(copies)
+    }
+
+    /// For a manual snapshot: each volume's manual snapshot on the node that has its present data. Other snapshots
+    /// must not share their files, because later ones update them in place.
+    fn identical_snapshots(
+        &self,
+        state: &ClusterState,
+        node: &NodeId,
+    ) -> Option<BTreeMap<VolumeName, Arc<VolumeCopy>>> {
+        if self.request.reason != CopyReason::Manual {
+            return None;
+        }
+        let mut snapshots = BTreeMap::new();
+        for (&name, Source { content, .. }) in &self.sources {
+            let fingerprint = content.fingerprint.as_ref()?;
+            let is_identical = |copy: &&Arc<VolumeCopy>| {
+                copy.reason == CopyReason::Manual
+                    && copy.role == CopyRole::Kept
+                    && copy.node == *node
+                    && copy.fingerprint.as_ref() == Some(fingerprint)
+                    // A snapshot with a later epoch may have writes that a reverted disk has lost.
+                    && copy.epoch.0 <= content.last_snapshot
+            };
+            let newest = state.copies_of(name).filter(is_identical).max_by_key(|copy| copy.order())?;
+            snapshots.insert(name.clone(), Arc::clone(newest));
+        }
+        Some(snapshots)
+    }
+
+    /// Creates the copies from hard links to [`Self::identical_snapshots`]. `None` if the data must be sent.
+    async fn link_identical_snapshots(&self, node: &NodeId) -> Result<Option<Vec<Arc<VolumeCopy>>>, Failure> {
+        let Snapshots { cluster, broker, .. } = self.snapshots;
+        let state = cluster.read();
+        let Some(originals) = self.identical_snapshots(&state, node) else { return Ok(None) };
+        let copies = self.begin(node).await?;
+        let link = async {
+            for copy in &copies {
+                let original = &originals[&copy.of];
+                let order = wire::LinkSnapshot {
+                    original: Some(volume_transfer::source(&state, &original.name, node, original.epoch)),
+                    copy: copy.name.to_string(),
+                    epoch: copy.epoch.0,
+                };
+                survey::send_query(broker, node, Request::LinkSnapshot(order)).await?;
+            }
+            Ok(())
+        };
+        if let Err(error) = while_valid(cluster, &copies, link).await {
+            tracing::warn!(%node, %error, "cannot share the files of an earlier snapshot; copying the data instead");
+            self.abort(node).await?;
+            return Ok(None);
+        }
+        Ok(Some(copies))
     }
 
     async fn begin(&self, node: &NodeId) -> Result<Vec<Arc<VolumeCopy>>, Failure> {

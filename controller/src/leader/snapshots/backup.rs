@@ -9,8 +9,11 @@
 //! One transfer has all items of a node, because one container may write to volumes and bind mounts, and can be in only
 //! one pause. The copies are not in the state: a node keeps them only while this leader holds a request open.
 //!
+//! In the first attempt, a volume that nothing writes to is [`archived`] instead of transferred.
+//!
 //! Every node that shares a host path copies it, which freezes its own writers, but only one copy is streamed.
 
+mod archived;
 mod in_place;
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
@@ -31,9 +34,10 @@ use roster_proto::wire::{
 use tokio::{sync::mpsc, time::sleep};
 use tonic::Status;
 
-use self::in_place::InPlace;
+use self::{archived::IdleVolume, in_place::InPlace};
 use super::{
     ATTEMPTS, RETRY_DELAY, Snapshots,
+    attempt::content,
     moment::{self, Thaw},
 };
 use crate::{
@@ -75,6 +79,23 @@ struct Copies {
     release: Upload,
 }
 
+impl Copies {
+    /// Has the node remove the copies. Only success proves that it did not delete one earlier.
+    async fn release(mut self) -> Result<(), Failure> {
+        _ = self.release.finish().await;
+        while self.hold.next().await.transpose()?.is_some() {}
+        Ok(())
+    }
+}
+
+/// An item with its size, and how a transfer names it.
+struct Measured {
+    item: wire::DataItem,
+    /// `None` for a host path.
+    place: Option<wire::VolumePlace>,
+    fingerprint: Option<String>,
+}
+
 /// What a backup reads its items from.
 #[derive(Default)]
 struct Sources {
@@ -92,8 +113,10 @@ struct Captured {
 }
 
 /// How one node provides its items.
+#[derive(Default)]
 struct NodeSources {
-    /// `None` if all the node's items are read in place.
+    archived: Vec<(Copies, IdleVolume)>,
+    /// `None` if all the node's items are archived, or read in place.
     copying: Option<(Copies, Transfer)>,
     in_place: Vec<InPlace>,
 }
@@ -118,8 +141,9 @@ impl Snapshots {
     pub(crate) async fn back_up(&self, request: &BackupRequest, replies: &Replies) -> Result<(), Failure> {
         let mut attempts_left = ATTEMPTS;
         let Captured { sources, items, paused_ms } = loop {
+            let may_archive = attempts_left == ATTEMPTS;
             attempts_left -= 1;
-            match self.capture(request).await {
+            match self.capture(request, may_archive).await {
                 Err(Failure::Transient(_)) if attempts_left > 0 => sleep(RETRY_DELAY).await,
                 result => break result?,
             }
@@ -138,15 +162,13 @@ impl Snapshots {
         streamed: &[wire::DataLocation],
         replies: &Replies,
     ) -> Result<(), Failure> {
-        for Copies { items, mut hold, release } in copies {
-            for (item, copy) in &items {
+        for copies in copies {
+            for (item, copy) in &copies.items {
                 if streamed.contains(&location(item)) {
-                    self.export(hold.node(), copy_reference(copy), replies).await?;
+                    self.export(copies.hold.node(), copy_reference(copy), replies).await?;
                 }
             }
-            // Only a clean end of the request proves that the node did not delete a copy while it was read.
-            _ = release.finish().await;
-            while hold.next().await.transpose()?.is_some() {}
+            copies.release().await?;
         }
         for volume in in_place {
             self.export(&volume.node, volume.place.clone(), replies).await?;
@@ -156,7 +178,7 @@ impl Snapshots {
     }
 
     /// Makes one attempt to copy all items at the same moment.
-    async fn capture(&self, request: &BackupRequest) -> Result<Captured, Failure> {
+    async fn capture(&self, request: &BackupRequest, may_archive: bool) -> Result<Captured, Failure> {
         let items = self.items(&request.scope).await?;
         let duplicates = shared::find(&self.broker, &items).await?;
         let mut volumes = items.iter().filter_map(volume_name).collect_set();
@@ -170,11 +192,17 @@ impl Snapshots {
         let _lock = self.await_lock(volumes).await;
         let by_node = group_by_node(&items)?;
         let thaw = if duplicates.is_empty() { Thaw::AfterOwnCopy } else { Thaw::AfterAllCopies };
-        let connections =
-            Vec::from_iter(by_node.into_iter().map(|(node, items)| self.connect_node(node, items, max_pause)));
+        let connections = Vec::from_iter(
+            by_node.into_iter().map(|(node, items)| self.prepare_node(node, items, max_pause, may_archive)),
+        );
         let mut sources = Sources::default();
         let mut transfers = Vec::new();
-        for NodeSources { copying, in_place } in try_join_all(connections).await? {
+        let mut idle_volumes = Vec::new();
+        for NodeSources { archived, copying, in_place } in try_join_all(connections).await? {
+            for (copies, volume) in archived {
+                sources.copies.push(copies);
+                idle_volumes.push(volume);
+            }
             sources.in_place.extend(in_place);
             if let Some((copies, transfer)) = copying {
                 sources.copies.push(copies);
@@ -182,6 +210,9 @@ impl Snapshots {
             }
         }
         let paused_ms = moment::copy(transfers, thaw).await?.into_iter().max().unwrap_or_default();
+        for volume in &idle_volumes {
+            volume.check_unchanged(self).await?;
+        }
         let items_after_copy = self.items(&request.scope).await?;
         let has_same_items = items_after_copy.iter().map(location).eq(items.iter().map(location));
         if !has_same_items {
@@ -248,17 +279,60 @@ impl Snapshots {
         Ok(items.iter().filter(|item| !items.iter().any(|outer| is_inside(item, outer))).cloned().collect())
     }
 
+    /// Measures one node's items, archives its idle volumes if `may_archive` is set, and opens a transfer for the rest.
+    async fn prepare_node(
+        &self,
+        node: NodeId,
+        mut items: Vec<wire::DataItem>,
+        max_pause: Duration,
+        may_archive: bool,
+    ) -> Result<NodeSources, Failure> {
+        let max_pause_ms = u64::try_from(max_pause.as_millis()).unwrap_or(u64::MAX);
+        let mut send_request =
+            wire::SendVolumes { snapshot: Some(wire::SnapshotOrder { epoch: 0, max_pause_ms }), ..Default::default() };
+        let mut archived = Vec::new();
+        let mut transferred = Vec::new();
+        // The copies of host paths follow those of the volumes.
+        items.sort_by_key(|item| volume_name(item).is_none());
+        for item in items {
+            let Measured { item, place, fingerprint } = match self.measure(&node, &item).await {
+                Err(Failure::Permanent(reason)) => {
+                    return Err(Failure::Permanent(format!("cannot copy {}: {reason}", title(&item))));
+                }
+                measured => measured?,
+            };
+            if may_archive
+                && let Some(place) = place.clone()
+                && let Some(fingerprint) = fingerprint
+            {
+                let volume = IdleVolume { node: node.clone(), place, fingerprint };
+                if let Some(copies) = volume.archive(self, &item).await? {
+                    archived.push((copies, volume));
+                    continue;
+                }
+            }
+            match place {
+                Some(place) => send_request.volumes.push(place),
+                None => send_request.host_paths.push(location(&item).host_path),
+            }
+            transferred.push(item);
+        }
+        if transferred.is_empty() {
+            return Ok(NodeSources { archived, ..NodeSources::default() });
+        }
+        Ok(NodeSources { archived, ..self.connect_node(node, transferred, send_request).await? })
+    }
+
     /// Opens the transfer of one node's items. If no node has space for their copies, the volumes are read in place,
     /// provided that nothing uses them, and only the host paths are copied.
     async fn connect_node(
         &self,
         node: NodeId,
-        mut items: Vec<wire::DataItem>,
-        max_pause: Duration,
+        items: Vec<wire::DataItem>,
+        send_request: wire::SendVolumes,
     ) -> Result<NodeSources, Failure> {
-        let send_request = self.build_send_request(&node, &mut items, max_pause).await?;
         let no_copy_reason = match self.open_transfer_to_any_node(&node, &items, &send_request).await {
-            Ok(copying) => return Ok(NodeSources { copying: Some(copying), in_place: Vec::new() }),
+            Ok(copying) => return Ok(NodeSources { copying: Some(copying), ..NodeSources::default() }),
             Err(Failure::Permanent(reason)) => reason,
             Err(transient) => return Err(transient),
         };
@@ -272,11 +346,11 @@ impl Snapshots {
             }
         }
         if host_paths.is_empty() {
-            return Ok(NodeSources { copying: None, in_place });
+            return Ok(NodeSources { in_place, ..NodeSources::default() });
         }
         let without_volumes = wire::SendVolumes { volumes: Vec::new(), ..send_request };
         match self.open_transfer_to_any_node(&node, &host_paths, &without_volumes).await {
-            Ok(copying) => Ok(NodeSources { copying: Some(copying), in_place }),
+            Ok(copying) => Ok(NodeSources { copying: Some(copying), in_place, ..NodeSources::default() }),
             Err(Failure::Permanent(reason)) => {
                 let flags = Vec::from_iter(host_paths.iter().map(|item| format!("--exclude {}@{node}", title(item))));
                 Err(Failure::Permanent(format!(
@@ -287,32 +361,6 @@ impl Snapshots {
             }
             Err(transient) => Err(transient),
         }
-    }
-
-    /// Builds the request for the node that sends the items. Also measures them, and puts them in the order of their
-    /// copies.
-    async fn build_send_request(
-        &self,
-        node: &NodeId,
-        items: &mut [wire::DataItem],
-        max_pause: Duration,
-    ) -> Result<wire::SendVolumes, Failure> {
-        let state = self.cluster.read();
-        let max_pause_ms = u64::try_from(max_pause.as_millis()).unwrap_or(u64::MAX);
-        let mut send_request =
-            wire::SendVolumes { snapshot: Some(wire::SnapshotOrder { epoch: 0, max_pause_ms }), ..Default::default() };
-        // The copies of host paths follow those of the volumes.
-        items.sort_by_key(|item| volume_name(item).is_none());
-        for item in items {
-            item.bytes = match self.add_source(&state, node, item, &mut send_request).await {
-                Ok(bytes) => bytes,
-                Err(Failure::Permanent(reason)) => {
-                    return Err(Failure::Permanent(format!("cannot copy {}: {reason}", title(item))));
-                }
-                Err(transient) => return Err(transient),
-            };
-        }
-        Ok(send_request)
     }
 
     /// Opens the transfer of a node's items: to its own disk, which is fastest, or else to another node.
@@ -335,25 +383,29 @@ impl Snapshots {
         result
     }
 
-    /// Adds the item to `send_request`, and returns its size.
-    async fn add_source(
-        &self,
-        state: &ClusterState,
-        node: &NodeId,
-        item: &wire::DataItem,
-        send_request: &mut wire::SendVolumes,
-    ) -> Result<u64, Failure> {
+    async fn measure(&self, node: &NodeId, item: &wire::DataItem) -> Result<Measured, Failure> {
         let Some(name) = volume_name(item) else {
-            send_request.host_paths.push(location(item).host_path);
-            return Ok(stack_data::inspect_path(&self.broker, node, location(item).host_path, true).await?.bytes);
+            let bytes = stack_data::inspect_path(&self.broker, node, location(item).host_path, true).await?.bytes;
+            return Ok(Measured { item: wire::DataItem { bytes, ..item.clone() }, place: None, fingerprint: None });
         };
+        let state = self.cluster.read();
         let epoch = state.owner_of(&name).map_or(Version(0), |(_, epoch)| epoch);
-        let place = volume_transfer::source(state, &name, node, epoch);
-        send_request.volumes.push(place.clone());
-        match survey::send_query(&self.broker, node, Request::InspectContent(place)).await?.pop() {
-            Some(Answer::Content(content)) => Ok(content.bytes),
-            _ => Err(volume_transfer::unexpected(node)),
-        }
+        let place = volume_transfer::source(&state, &name, node, epoch);
+        let wire::VolumeContent { bytes, fingerprint, .. } = content(self, node, &place).await?;
+        Ok(Measured { item: wire::DataItem { bytes, ..item.clone() }, place: Some(place), fingerprint })
+    }
+
+    /// Has the node accept a temporary copy of each item.
+    async fn hold_copies(&self, node: &NodeId, items: &[wire::DataItem]) -> Result<Copies, Failure> {
+        let id = rand::random::<u64>();
+        let copy_name = |index: usize| VolumeName::of_backup(&format!("{id:016x}-{index}"));
+        let items = Vec::from_iter(items.iter().enumerate().map(|(index, item)| (item.clone(), copy_name(index))));
+        let names = Vec::from_iter(items.iter().map(|(_, copy)| copy.to_string()));
+        let hold_request = survey::request(Request::HoldCopies(wire::VolumeNames { names }));
+        let (mut hold, release) = self.broker.request_with_upload(node, hold_request).await?;
+        // The first response confirms that the node will accept the copies.
+        hold.next().await.transpose()?.ok_or_else(|| volume_transfer::unexpected(node))?;
+        Ok(Copies { items, hold, release })
     }
 
     /// Has the node `to` keep temporary copies of the items, and connects the node `from` to it. No data is sent yet.
@@ -364,24 +416,17 @@ impl Snapshots {
         items: &[wire::DataItem],
         send_request: &wire::SendVolumes,
     ) -> Result<(Copies, Transfer), Failure> {
-        let id = rand::random::<u64>();
-        let copy_name = |index: usize| VolumeName::of_backup(&format!("{id:016x}-{index}"));
-        let items = Vec::from_iter(items.iter().enumerate().map(|(index, item)| (item.clone(), copy_name(index))));
-        let names = Vec::from_iter(items.iter().map(|(_, copy)| copy.to_string()));
-        let hold_request = survey::request(Request::HoldCopies(wire::VolumeNames { names: names.clone() }));
-        let (mut hold, release) = self.broker.request_with_upload(to, hold_request).await?;
-        // The first response confirms that the node will accept the copies.
-        hold.next().await.transpose()?.ok_or_else(|| volume_transfer::unexpected(to))?;
+        let copies = self.hold_copies(to, items).await?;
         let receive = wire::ReceiveVolumes {
-            copies: names,
+            copies: copies.items.iter().map(|(_, copy)| copy.to_string()).collect(),
             epoch: COPY_IDENTITY.epoch.0,
-            bytes: items.iter().map(|(item, _)| item.bytes).sum(),
+            bytes: items.iter().map(|item| item.bytes).sum(),
             is_snapshot: true,
             ..Default::default()
         };
         let mut transfer = Transfer::open(&self.broker, state, [from, to], send_request.clone(), receive).await?;
         transfer.await_connection().await?;
-        Ok((Copies { items, hold, release }, transfer))
+        Ok((copies, transfer))
     }
 
     async fn export(&self, node: &NodeId, place: wire::VolumePlace, replies: &Replies) -> Result<(), Failure> {

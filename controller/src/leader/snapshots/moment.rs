@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use futures::future::try_join_all;
 use roster_controller_core::state::SnapshotStep;
-use roster_model::collect::CollectBTree;
+use roster_model::{collect::CollectBTree, report::CopyRole};
 use roster_proto::wire::{self, PauseStep};
 
 use super::{
@@ -49,6 +49,8 @@ pub(super) async fn take(
             snapshots: copies.iter().map(|copy| (copy.of.to_string(), copy.name.to_string())).collect_map(),
             node: node.to_string(),
             is_local: node == attempt.owner,
+            // Only a response for an earlier snapshot has no pause.
+            paused_ms: copies.iter().any(|copy| copy.role == CopyRole::Incoming).then_some(0),
             ..Default::default()
         });
         fingerprints.extend(copies.iter().map(|copy| (copy.name.clone(), attempt.fingerprint(&copy.of))));

@@ -2,7 +2,7 @@
 
 use std::{
     fs::File,
-    io::{self, Read, Write},
+    io::{self, BufWriter, Read, Write},
     path::Path,
 };
 
@@ -12,9 +12,21 @@ use roster_archive::{
     exact::{Staged, pack},
 };
 
+/// An archive is written in pieces of this size. Otherwise each header, content and padding would be a message.
+const BUFFER: usize = 256 << 10;
+
 /// Writes the archive. The volume's root directory is the first entry, named `.`.
 pub(super) fn write(volume: &Path, to: impl Write) -> Result<(), TreeError> {
-    pack(&top(volume)?, to)
+    let mut to = BufWriter::with_capacity(BUFFER, to);
+    pack(&top(volume)?, &mut to)?;
+    to.flush().map_err(TreeError::BrokenOff)
+}
+
+/// Passes on an archive that [`write()`] has stored.
+pub(super) fn copy(mut from: File, to: impl Write) -> io::Result<()> {
+    let mut to = BufWriter::with_capacity(BUFFER, to);
+    io::copy(&mut from, &mut to)?;
+    to.flush()
 }
 
 /// Extracts a plain or compressed archive into the staging directory.

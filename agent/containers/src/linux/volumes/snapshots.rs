@@ -5,10 +5,14 @@
 
 use std::{fs, io, path::PathBuf, thread, time::Duration};
 
-use roster_model::id::{Version, VolumeName};
+use roster_model::{
+    assignment::VolumeIdentity,
+    id::{Version, VolumeName},
+};
 use roster_util::atomic::{self, Durability};
 
-use super::{VolumeError, VolumeMoves, Volumes, failed, mark::Mark, mounts_of};
+use super::{CopyPurpose, VolumeError, VolumeMoves, Volumes, failed, mark::Mark, mounts_of};
+use crate::linux::disk::private_dir;
 
 const LAST_SNAPSHOT: &str = "snapshot";
 const INVENTORY: &str = "inventory";
@@ -58,6 +62,29 @@ impl VolumeMoves {
             "it is damaged: it had {recorded}, and has {found}; use another snapshot, or export what is left of this one"
         );
         Err(VolumeError::Impossible { what: format!("copying {name}"), reason })
+    }
+
+    /// Creates the snapshot `copy` from hard links to the files of the snapshot `original`. Both may be deleted or
+    /// restored on their own, because no snapshot is mounted, and a revert copies it.
+    pub fn link_snapshot(
+        &self,
+        original: &VolumeName,
+        identity: VolumeIdentity,
+        copy: &VolumeName,
+        epoch: Version,
+    ) -> Result<(), VolumeError> {
+        let _exporting = self.0.exporting.of(original);
+        let source = self.source(original, identity)?;
+        // Only the directories take space, but a disk that has reached its reserve must not get them either.
+        self.check_space(&[], 1, CopyPurpose::Snapshot)?;
+        let link = || {
+            private_dir(&self.0.home(copy))?;
+            fs::create_dir(self.data(copy))?;
+            roster_sync::link_tree(&source, &self.data(copy)).map_err(io::Error::other)?;
+            self.record_inventory(copy)?;
+            Mark::write(epoch, &self.0.home(copy))
+        };
+        self.0.imports.running.with(copy, link).map_err(failed(format!("link the files of {original} into {copy}")))
     }
 
     /// Gives the directory of an expired snapshot to a new one, unless it is gone or is still being read or written.
