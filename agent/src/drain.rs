@@ -115,6 +115,10 @@ async fn wait<R: Runtime>(
 
 fn delays_stop(connection: &InboundConnection, waited: Duration) -> bool {
     let InboundConnection { awaits_response, has_responded, is_sending, request_age, .. } = *connection;
+    // A WebSocket does not end by itself, and the stop signal lets the server close it. Only its handshake is a request.
+    if connection.is_websocket && has_responded {
+        return false;
+    }
     if connection.is_from_proxy {
         return true;
     }
@@ -168,12 +172,15 @@ mod tests {
         let busy = InboundConnection { has_responded: true, request_age: Duration::ZERO, ..blocked };
         let request = InboundConnection { is_from_proxy: true, response_age: age, ..blocked };
         let stream = InboundConnection { has_server_sent_last: true, ..request };
+        let handshake = InboundConnection { is_websocket: true, ..request };
         // The seconds in load balancing, and for a connection that is accepted later, the seconds out of it.
         for (case, connection, serving, unfinished, withdrawn) in [
             ("a blocked client", blocked, 10, 1, 10),
             ("a constantly busy connection", busy, 3, 0, 3),
             ("a proxy's request", request, 60, 1, 60),
             ("an idle stream", stream, 60, 0, 0),
+            ("a WebSocket's handshake", handshake, 60, 1, 60),
+            ("a WebSocket whose client has sent last", InboundConnection { has_responded: true, ..handshake }, 0, 0, 0),
             ("a download to a slow client", InboundConnection { is_sending: true, ..stream }, 60, 1, 60),
         ] {
             let (runtime, task, timeout) = (MemoryRuntime::default(), id("a"), Duration::from_secs(60));

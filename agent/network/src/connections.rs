@@ -12,6 +12,7 @@ use std::{
 
 use nix::libc::{AF_INET, AF_INET6};
 use roster_model::spec::RequestBalancing;
+use roster_proxy::WEBSOCKET_MSS;
 
 use crate::sock_diag::{self, TCP_CLOSE_WAIT, TCP_ESTABLISHED, TCP_FIN_WAIT1, TCP_LISTEN, TcpInfo};
 
@@ -48,6 +49,8 @@ pub struct InboundConnection {
     pub data_segments_sent: u32,
     /// An HTTP proxy holds it open. Once the replica has left load balancing, that means a request in flight.
     pub is_from_proxy: bool,
+    /// An HTTP proxy has opened it for a WebSocket. One that has passed no proxy is not recognized.
+    pub is_websocket: bool,
 }
 
 /// The connections that the hosts' HTTP proxies make to one container. The default matches none.
@@ -97,6 +100,7 @@ pub fn inbound_connections(proxies: &ProxyClients) -> io::Result<Vec<InboundConn
                     bytes_received: info.bytes_received,
                     is_from_proxy: socket.state == TCP_ESTABLISHED
                         && proxies.contains(socket.peer.ip(), socket.local.port()),
+                    is_websocket: info.mss == WEBSOCKET_MSS,
                 });
             }
         })?;

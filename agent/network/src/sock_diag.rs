@@ -27,6 +27,10 @@ const MESSAGE_SIZE: usize = 72;
 const INET_DIAG_INFO: u16 = 2;
 const INET_DIAG_SKV6ONLY: u16 = 11;
 
+// linux/tcp.h and net/tcp.h.
+const TCPI_OPT_TIMESTAMPS: u8 = 1;
+const TCPOLEN_TSTAMP_ALIGNED: u32 = 12;
+
 /// Fields of struct inet_diag_msg.
 pub(crate) struct TcpSocket<'a> {
     pub(crate) state: u8,
@@ -40,6 +44,8 @@ pub(crate) struct TcpSocket<'a> {
 /// Fields of struct tcp_info. The times have the resolution of a kernel tick, which is 1 to 10 ms.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TcpInfo {
+    /// The maximum size of the segments that it sends, including the TCP options in each.
+    pub(crate) mss: u32,
     pub(crate) unacked_segments: u32,
     pub(crate) since_data_sent: Duration,
     pub(crate) since_data_received: Duration,
@@ -87,7 +93,9 @@ impl<'a> TcpSocket<'a> {
     pub(crate) fn info(&self) -> Option<TcpInfo> {
         let info = attribute(self.attributes, INET_DIAG_INFO)?;
         let millis_at = |offset| Some(Duration::from_millis(u32_at(info, offset)?.into()));
+        let option_bytes = if info.get(5)? & TCPI_OPT_TIMESTAMPS == 0 { 0 } else { TCPOLEN_TSTAMP_ALIGNED };
         Some(TcpInfo {
+            mss: u32_at(info, 16)? + option_bytes,
             unacked_segments: u32_at(info, 24)?,
             since_data_sent: millis_at(44)?,
             since_data_received: millis_at(52)?,

@@ -31,6 +31,7 @@ pub(crate) struct Target {
     /// For affinity.
     pub(crate) client: IpAddr,
     pub(crate) is_http2: bool,
+    pub(crate) is_websocket: bool,
     pub(crate) worker: usize,
 }
 
@@ -110,7 +111,8 @@ pub(crate) async fn send(
         };
         let replica = &lease.replica;
         in_flight.replica = Some((replica.clone(), port));
-        let endpoint = Endpoint { port, is_http2: target.is_http2, worker: target.worker };
+        let endpoint =
+            Endpoint { port, is_http2: target.is_http2, is_websocket: target.is_websocket, worker: target.worker };
         let kept = if may_reuse { replica.reuse(endpoint) } else { None };
         let (connection, is_reused) = match kept {
             Some(connection) => (connection, true),

@@ -148,6 +148,8 @@ fn prepare(
     headers::remove_hop_by_hop(request.headers_mut());
     let (pool, port, client) = find_pool(session, request)?;
     let is_http2 = if is_redirected { version == Version::HTTP_2 } else { is_grpc };
+    let is_websocket =
+        !is_http2 && protocol.as_ref().is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"websocket"));
     let mut upgrade = None;
     if is_http2 {
         convert_to_http2(request)?;
@@ -160,7 +162,7 @@ fn prepare(
         }
         convert_to_http1(request, is_redirected);
     }
-    Ok((Target { pool, port, client, is_http2, worker: session.worker }, upgrade))
+    Ok((Target { pool, port, client, is_http2, is_websocket, worker: session.worker }, upgrade))
 }
 
 /// Also sets the forwarding headers. Returns the pool, the port that the client has used, and the client for affinity.

@@ -51,4 +51,5 @@ pub use self::{
     statistics::{BackendStatistics, LATENCY_BOUNDS, ServiceStatistics, Statistics, UPSTREAM_TTL},
     supervisor::{Listening, ProxyError, REDIRECT_PORT, Supervisor},
     table::{Backend, Certificates, Destination, PathRoute, Pool, Table},
+    upstream::WEBSOCKET_MSS,
 };

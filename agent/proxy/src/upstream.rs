@@ -8,7 +8,7 @@ mod streams;
 use std::{
     collections::BTreeMap,
     io,
-    net::Ipv4Addr,
+    net::{Ipv4Addr, SocketAddrV4},
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
@@ -27,6 +27,10 @@ use self::{
     streams::{StreamId, Streams},
 };
 use crate::{limits::UPSTREAM_IDLE_TIMEOUT, request_body::RequestBody, statistics::BackendStatistics};
+
+/// The maximum segment size (MSS) of the proxy's connections for WebSockets. No common link has it, so the replica's
+/// host can tell from the replica's socket that the client's messages are no requests.
+pub const WEBSOCKET_MSS: u32 = 1171;
 
 /// A replica counts as failing until this many responses in a row were good.
 const SUCCESSES_TO_RECOVER: u32 = 10;
@@ -61,6 +65,8 @@ struct Kept {
 pub(crate) struct Endpoint {
     pub(crate) port: u16,
     pub(crate) is_http2: bool,
+    /// The request asks for a WebSocket. Its connection has [`WEBSOCKET_MSS`], so no other request may use it.
+    pub(crate) is_websocket: bool,
     pub(crate) worker: usize,
 }
 
@@ -185,8 +191,9 @@ impl Replica {
         }
     }
 
-    async fn open_socket(&self, port: u16) -> io::Result<UpstreamSocket> {
-        UpstreamSocket::connect((self.address, port).into(), self.aborted.clone()).await
+    async fn open_socket(&self, endpoint: Endpoint) -> io::Result<UpstreamSocket> {
+        let mss = endpoint.is_websocket.then_some(WEBSOCKET_MSS);
+        UpstreamSocket::connect(SocketAddrV4::new(self.address, endpoint.port), mss, self.aborted.clone()).await
     }
 
     /// Runs `add`, which stores a connection for later requests, unless the replica has left the table.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use roster_agent_network::{InboundConnection, MIN_REQUEST_BYTES};
 
-/// A response that pauses for this long is an idle stream, such as a WebSocket or an event stream.
+/// A response that pauses for this long is an idle stream, such as an event stream.
 const IDLE_STREAM_PAUSE: Duration = Duration::from_secs(5);
 
 /// The open connections, by ID.

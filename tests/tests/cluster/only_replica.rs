@@ -1,4 +1,4 @@
-//! The update and the stop of an only replica that has slow requests and idle streams.
+//! The update and the stop of an only replica that has slow requests, idle streams and WebSockets.
 
 use std::{
     fs,
@@ -13,8 +13,8 @@ use roster_tests::{
     wait,
 };
 
-/// The server exits at its stop signal. It responds to `/NAME` with its version once `/tmp/NAME` exists, and `/events`
-/// is an idle stream. A wait for the whole grace period would fail the test.
+/// The server exits at its stop signal. It responds to `/NAME` with its version once `/tmp/NAME` exists, `/events` is
+/// an idle stream, and `/socket` a WebSocket that stores its messages. A wait for the whole grace period would fail the test.
 fn shop(version: u32) -> String {
     format!(
         r#"
@@ -39,6 +39,11 @@ configs:
         printf 'HTTP/1.1 200 OK\r\nConnection: close\r\n\r\ndata: hello\n\n'
         exec sleep inf
       fi
+      if [ $$path = /socket ]; then
+        printf 'HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n'
+        cat >> /tmp/messages
+        exit
+      fi
       until [ -e /tmp$$path ]; do sleep 0.1; done
       printf 'HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nv%d' $$VERSION
 "#
@@ -48,12 +53,16 @@ configs:
 /// The route and the published port, on the replica's host and on the other one.
 const ENTRANCES: [(&str, u16); 4] = [("h1", 80), ("h2", 80), ("h1", 8080), ("h2", 8080)];
 
-fn send(cluster: &TestCluster, (host, port): (&str, u16), path: &str) -> io::Result<TcpStream> {
+fn send(cluster: &TestCluster, entrance: (&str, u16), path: &str) -> io::Result<TcpStream> {
+    send_with(cluster, entrance, path, "Connection: close")
+}
+
+fn send_with(cluster: &TestCluster, (host, port): (&str, u16), path: &str, headers: &str) -> io::Result<TcpStream> {
     let address = (cluster.host(host).address(), port).into();
     let client = cluster.done(cluster.lab.operator());
     let mut stream = client.within(|| TcpStream::connect_timeout(&address, wait::TIMEOUT))?;
     stream.set_read_timeout(Some(wait::TIMEOUT))?;
-    stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: shop.example\r\nConnection: close\r\n\r\n").as_bytes())?;
+    stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: shop.example\r\n{headers}\r\n\r\n").as_bytes())?;
     Ok(stream)
 }
 
@@ -119,6 +128,51 @@ fn it_serves_until_its_earlier_requests_end_and_waits_for_no_idle_stream_afterwa
     let _stream = open_idle_stream(&cluster, "h1");
     cluster.ok(&["stop", "web"]);
     assert!(cluster.running().is_empty());
+    assert!(!cluster.ok(&["events", "--severity", "warning"]).contains("in flight"));
+    cluster.down();
+}
+
+/// Opens one at each entrance. Returns when the server has received a message from each, to which it does not reply.
+fn open_websockets(cluster: &TestCluster) -> [TcpStream; 4] {
+    const MESSAGE: &str = "a message that is as long as a short HTTP request\n";
+    let sockets = ENTRANCES.map(|entrance| {
+        let mut socket = send_with(cluster, entrance, "/socket", "Connection: Upgrade\r\nUpgrade: websocket").unwrap();
+        let mut status = [0; 12];
+        socket.read_exact(&mut status).unwrap();
+        assert_eq!(&status, b"HTTP/1.1 101", "{entrance:?}");
+        socket.write_all(MESSAGE.as_bytes()).unwrap();
+        socket
+    });
+    let path = format!("/proc/{}/root/tmp/messages", pid(&cluster.tasks()[0]));
+    wait::until("the messages to arrive", || match fs::read_to_string(&path) {
+        Ok(messages) if messages == MESSAGE.repeat(sockets.len()) => Ok(()),
+        other => Err(other),
+    });
+    sockets
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_websocket_delays_neither_an_update_nor_stop_nor_rm() {
+    let cluster = TestCluster::up(2, 1);
+    let file = |version| shop(version).replace("    x-route:", "    x-balance: requests\n    x-route:");
+    cluster.apply(&file(1));
+    until_all_serve(&cluster, "v1");
+    let _sockets = open_websockets(&cluster);
+    cluster.apply(&file(2));
+    until_all_serve(&cluster, "v2");
+
+    let _sockets = open_websockets(&cluster);
+    cluster.ok(&["stop", "web"]);
+    assert!(cluster.running().is_empty());
+    cluster.ok(&["start", "web"]);
+    until_all_serve(&cluster, "v2");
+
+    let sockets = open_websockets(&cluster);
+    cluster.ok(&["rm", "shop"]);
+    for socket in sockets {
+        io::read_to_string(socket).expect("the WebSocket ends with its replica");
+    }
     assert!(!cluster.ok(&["events", "--severity", "warning"]).contains("in flight"));
     cluster.down();
 }

@@ -96,6 +96,18 @@ async fn an_upgraded_stream_survives_deployments_and_half_closes() {
 }
 
 #[tokio::test]
+async fn a_request_for_a_websocket_shares_no_connection_with_other_requests() {
+    let (proxy, mock) = Proxy::with_mock().await;
+    let mut client = Client::http1(proxy.redirect).await;
+    client.get("/").await;
+    skip_time(crate::limits::KEEP_ALIVE_PROOF).await;
+    let upgrade = [("connection", "Upgrade"), ("upgrade", "WebSocket")];
+    assert_eq!(client.send(request("/", &upgrade)).await.status, 200);
+    assert_eq!(mock.accepted(), 2);
+    until("the connection of the declined upgrade is closed", || mock.connections() == 1).await;
+}
+
+#[tokio::test]
 async fn an_upgrade_to_http2_is_ignored() {
     let (proxy, _mock) = Proxy::with_mock().await;
     let headers = [("connection", "Upgrade, HTTP2-Settings"), ("upgrade", "h2c"), ("http2-settings", "AA")];

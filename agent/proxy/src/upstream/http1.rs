@@ -65,6 +65,9 @@ impl Idle {
 }
 
 pub(super) fn reuse(replica: &Arc<Replica>, endpoint: Endpoint) -> Option<Connection> {
+    if endpoint.is_websocket {
+        return None;
+    }
     let mut kept = replica.kept.lock();
     let idle = kept.http1.get_mut(&endpoint.port)?;
     // Using another worker's connection is slower. But a server that serves one connection at a time would not accept
@@ -79,7 +82,7 @@ pub(super) fn reuse(replica: &Arc<Replica>, endpoint: Endpoint) -> Option<Connec
 }
 
 pub(super) async fn connect(replica: &Arc<Replica>, endpoint: Endpoint) -> io::Result<Connection> {
-    let socket = replica.open_socket(endpoint.port).await?;
+    let socket = replica.open_socket(endpoint).await?;
     let (sender, connection) = Builder::new()
         .preserve_header_case(true)
         .title_case_headers(true)
@@ -110,7 +113,7 @@ impl Connection {
             let mut error = match response.await {
                 Ok(response) => {
                     // hyper would continue in HTTP/1.0, which cannot send a body of unknown length.
-                    self.is_reusable = response.version() == Version::HTTP_11;
+                    self.is_reusable = response.version() == Version::HTTP_11 && !self.endpoint.is_websocket;
                     return Ok(response.map(|incoming| UpstreamBody::Http1 { incoming, _connection: self }));
                 }
                 Err(error) => error,

@@ -85,7 +85,7 @@ pub(super) async fn connect(replica: &Arc<Replica>, endpoint: Endpoint) -> io::R
     if let Some(connection) = reuse(replica, endpoint) {
         return Ok(connection);
     }
-    let socket = replica.open_socket(endpoint.port).await?;
+    let socket = replica.open_socket(endpoint).await?;
     let (sender, mut driver) = Builder::new()
         .enable_push(false)
         .initial_max_send_streams(0)

@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, IoSlice},
-    net::SocketAddr,
+    net::SocketAddrV4,
     pin::Pin,
     task::{Context, Poll},
     time::Duration,
@@ -11,7 +11,7 @@ use std::{
 use socket2::SockRef;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::TcpStream,
+    net::{TcpSocket, TcpStream},
     sync::SemaphorePermit,
     time::{Sleep, sleep},
 };
@@ -34,9 +34,17 @@ pub(super) struct UpstreamSocket {
 
 impl UpstreamSocket {
     /// After `aborted` is cancelled, the socket fails instead of waiting.
-    pub(super) async fn connect(address: SocketAddr, aborted: CancellationToken) -> io::Result<Self> {
+    pub(super) async fn connect(
+        address: SocketAddrV4,
+        mss: Option<u32>,
+        aborted: CancellationToken,
+    ) -> io::Result<Self> {
         let file = open_files::REPLICAS.reserve().await;
-        let stream = TcpStream::connect(address).await?;
+        let socket = TcpSocket::new_v4()?;
+        if let Some(mss) = mss {
+            SockRef::from(&socket).set_tcp_mss(mss)?;
+        }
+        let stream = socket.connect(address.into()).await?;
         stream.set_nodelay(true)?;
         stream.set_ttl(UPSTREAM_TTL)?;
         SockRef::from(&stream).set_tcp_keepalive(&TCP_KEEPALIVE)?;
