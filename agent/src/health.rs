@@ -9,12 +9,14 @@ pub mod metric;
 mod network;
 pub mod readiness;
 pub mod sockets;
+mod traffic;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use roster_agent_containers::{Probed, Runtime};
 use roster_agent_health::{
-    Change, Monitor,
+    Change, Monitor, Traffic,
     verdict::{Check, OUTPUT_LIMIT, Probe, ProbeResult, early_interval},
 };
 use roster_model::id::TaskId;
@@ -22,7 +24,7 @@ use roster_shim::clock::BootTime;
 use roster_util::error::Chain;
 use tokio::{sync::mpsc, time::Instant};
 
-use self::network::ProbeError;
+use self::{network::ProbeError, traffic::TrafficHistory};
 use crate::metrics::Metrics;
 
 pub type HealthChange = (TaskId, Change);
@@ -42,32 +44,69 @@ impl ProbeTarget {
     }
 }
 
+/// Tells the probe loop whether the leader keeps an unhealthy container in load balancing.
+#[derive(Debug, Default)]
+pub struct KeptTraffic(Mutex<KeptState>);
+
+#[derive(Clone, Copy, Debug, Default)]
+enum KeptState {
+    #[default]
+    Never,
+    Now,
+    Until(BootTime),
+}
+
+impl KeptTraffic {
+    pub fn set(&self, is_kept: bool) {
+        let mut state = self.0.lock();
+        match *state {
+            _ if is_kept => *state = KeptState::Now,
+            KeptState::Now => *state = KeptState::Until(BootTime::now()),
+            KeptState::Never | KeptState::Until(_) => {}
+        }
+    }
+
+    /// See [`Traffic::kept_until`].
+    fn last_age(&self, target: &ProbeTarget) -> Duration {
+        match *self.0.lock() {
+            KeptState::Never => Duration::ZERO,
+            KeptState::Now => target.age(),
+            KeptState::Until(end) => end.since(target.started),
+        }
+    }
+}
+
 /// Probes until the receiver is dropped, and sends the first result and each change.
 pub async fn watch<R: Runtime>(
     runtime: Arc<R>,
     target: ProbeTarget,
     mut monitor: Monitor,
+    kept_traffic: Arc<KeptTraffic>,
     changes: mpsc::Sender<HealthChange>,
     metrics: Arc<Metrics>,
 ) {
     let task = &target.task;
     let age = target.age();
     let mut pause = if target.is_adopted { Duration::ZERO } else { monitor.pause(age).saturating_sub(age) };
+    let mut history = TrafficHistory::default();
     loop {
         let due = Instant::now() + pause;
         let (result, probe_time) = match probe_early(&*runtime, &target, &mut monitor, due, &changes, &metrics).await {
             Some(success) => (success, Duration::ZERO),
             None => {
                 tokio::time::sleep_until(due).await;
-                let check = Check { timeout: monitor.timeout(), ..monitor.check().clone() };
+                let check = Check { timeout: monitor.timeout(target.age()), ..monitor.check().clone() };
                 let started_at = Instant::now();
                 (probe(&*runtime, task, &check, &metrics).await, started_at.elapsed())
             }
         };
         let needs_ports = !result.passed && monitor.expectations().has_own_sockets;
         let bound = if needs_ports { sockets::bound_ports(&*runtime, task).await } else { BTreeSet::new() };
+        let needs_connections = needs_ports && monitor.needs_traffic();
+        let connections = if needs_connections { sockets::connections(&*runtime, task).await } else { Vec::new() };
         let age = target.age();
-        if let Some(change) = monitor.observe(result, probe_time, &bound, age)
+        let traffic = Traffic { kept_until: kept_traffic.last_age(&target), ..history.record(&connections, age) };
+        if let Some(change) = monitor.observe(result, probe_time, &bound, traffic, age)
             && changes.send((task.clone(), change)).await.is_err()
         {
             return;

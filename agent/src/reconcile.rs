@@ -71,7 +71,7 @@ use self::{
 };
 use crate::{
     clock::{self, Moment},
-    health::{HealthChange, readiness::ReadinessChange},
+    health::{HealthChange, KeptTraffic, readiness::ReadinessChange},
     ledger::{Journal, LedgerError, SetFile},
     metrics::Metrics,
     notice_file::NoticeFile,
@@ -162,6 +162,7 @@ struct TaskWork {
     exit_watch: Option<AbortHandle>,
     attach_watch: Option<AbortHandle>,
     probes: Option<AbortHandle>,
+    kept_traffic: Arc<KeptTraffic>,
     readiness_probes: Option<AbortHandle>,
     readiness_timer: Option<AbortHandle>,
     listener_wait: Option<Wait>,

@@ -2,7 +2,8 @@
 //! allowance ends the waits for a healthcheck, for ports, and for readiness.
 //!
 //! Each wait has its own limit, which is enough for a program that listens but does not work. A program that has not
-//! opened its ports yet may be migrating, and so may one with writable data. Those get [`LONG_START`].
+//! opened its ports yet may be migrating, and so may one with writable data. Those get [`LONG_START`], unless the same
+//! start has worked with that data before.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -14,6 +14,7 @@ use roster_model::{
     spec::TaskSpec,
     task::{Handling, Health, Impairment, Readiness, TaskState, TaskStatus},
     time::Timestamp,
+    units::HumanDuration,
 };
 
 use super::{
@@ -36,6 +37,8 @@ pub struct Checks {
     pub readiness_timeout: Option<Duration>,
     /// The output of a probe that failed, until one passes.
     pub failed_probe: Option<String>,
+    /// See [`Change::start_deadline`].
+    pub start_deadline: Option<Duration>,
     /// The container's `post_start` hooks have succeeded.
     pub post_started: bool,
     pub ready: ReadyState,
@@ -73,6 +76,7 @@ impl Checks {
         }
         self.health = change.health;
         self.failed_probe = (!change.passed).then(|| change.output.clone());
+        self.start_deadline = if is_plain { None } else { change.start_deadline };
         self.impaired = None;
         if change.is_final && !is_plain {
             let unhealthy = Unhealthy { failures: change.failures, output: change.output };
@@ -107,7 +111,7 @@ impl Checks {
         }
         let has_some_ports = self.listener.as_ref().is_some_and(|observation| observation.has_some_ports);
         match self.impaired {
-            Some(_) if self.awaits_listener() => Some(Impairment::Unresponsive),
+            Some(_) if self.awaits_listener() => Some(Impairment::Broken),
             Some((impairment, _)) => Some(impairment),
             None => (has_some_ports && self.have_probes_passed(spec)).then_some(Impairment::MissingPorts),
         }
@@ -210,10 +214,17 @@ impl Checks {
         match (&self.unhealthy, &self.impaired) {
             (Some(unhealthy), _) | (None, Some((_, unhealthy))) => Some(unhealthy.cause()),
             // This cause tells the leader that the container is within its start allowance.
-            (None, None) if self.health == Health::Unhealthy => {
-                Some(provisional_failure(self.failed_probe.clone().unwrap_or_default()))
-            }
+            (None, None) if self.health == Health::Unhealthy => Some(provisional_failure(self.describe_failed_start())),
             (None, None) => None,
+        }
+    }
+
+    /// The output of the last probe, and how long the start may still take.
+    fn describe_failed_start(&self) -> String {
+        let output = self.failed_probe.as_deref().unwrap_or_default().trim();
+        match self.start_deadline.map(HumanDuration) {
+            Some(deadline) => format!("{output} (it is restarted unless it is healthy {deadline} after its start)"),
+            None => output.to_owned(),
         }
     }
 

@@ -11,13 +11,12 @@ use roster_model::{
 use super::{
     allowance::StartAllowance,
     listener::expected_ports,
+    overload::{FinishedProbe, OverloadTest, Traffic},
     verdict::{Check, HealthState, Probe, ProbeResult},
 };
 
-/// An impaired container's probe gets ten times its timeout, but at most this much more.
-const MAX_TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
-/// An impaired container that recovers as soon as it gets no traffic was overloaded, and needs no restart.
-const IMPAIRED_INTERVAL: Duration = Duration::from_secs(1);
+/// A probe command that fails after this time has probably given up waiting, as `curl -m 1` does.
+const SLOW_FAILURE: Duration = Duration::from_secs(1);
 /// Most programs fail their first probes, so a failure that does not count is shown only from this age on.
 const EARLY_FAILURE_AGE: Duration = Duration::from_secs(2);
 
@@ -61,6 +60,8 @@ pub struct Change {
     pub is_final: bool,
     /// Set for an unhealthy container that has been healthy.
     pub impairment: Option<Impairment>,
+    /// Set for an unhealthy container that has never been healthy: the age at which it is stopped.
+    pub start_deadline: Option<Duration>,
     /// When the first probe began that led to this result.
     pub since: Duration,
     /// When the last probe ended.
@@ -80,7 +81,9 @@ pub struct Monitor {
     state: HealthState,
     /// See [`Change::since`].
     since: Duration,
-    impairment: Option<Impairment>,
+    /// Set while the container is impaired.
+    test: Option<OverloadTest>,
+    has_timed_out: bool,
     last_change: Option<Change>,
     has_shown_early_failure: bool,
 }
@@ -94,7 +97,8 @@ impl Monitor {
             allowance,
             state: HealthState::new(health),
             since: Duration::ZERO,
-            impairment: None,
+            test: None,
+            has_timed_out: false,
             last_change: None,
             has_shown_early_failure: false,
         }
@@ -115,20 +119,27 @@ impl Monitor {
 
     /// The time from the end of the last probe, or from the container's start, to the next probe.
     pub fn pause(&self, age: Duration) -> Duration {
-        match self.impairment {
-            Some(Impairment::Timeout) => Duration::ZERO,
-            Some(_) => self.check.interval.min(IMPAIRED_INTERVAL),
+        match &self.test {
+            Some(_) if self.has_timed_out => Duration::ZERO,
+            Some(test) => test.pause().min(self.check.interval),
+            None if self.has_timed_out && self.check.repeats_after_timeout && self.state.was_healthy() => {
+                Duration::ZERO
+            }
             None => self.state.pause(&self.check, age),
         }
     }
 
-    /// How long the next probe may take. An impaired container gets longer, which tells overload from a hang.
-    pub fn timeout(&self) -> Duration {
-        let timeout = self.check.timeout;
-        match self.impairment {
-            Some(_) => timeout.saturating_add(timeout.saturating_mul(9).min(MAX_TIMEOUT_EXTENSION)),
-            None => timeout,
+    /// How long a probe may take that begins at this age.
+    pub fn timeout(&self, age: Duration) -> Duration {
+        match &self.test {
+            Some(test) => test.time_left(age).min(self.check.timeout),
+            None => self.check.timeout,
         }
+    }
+
+    /// Whether the container's [`Traffic`] matters if its next probe fails.
+    pub fn needs_traffic(&self) -> bool {
+        self.state.was_healthy() && self.expectations.can_wait_for_leader
     }
 
     /// Shows one failure of an additional probe, because a probe that cannot run would be unexplained for an interval.
@@ -141,6 +152,7 @@ impl Monitor {
             health: Health::Starting,
             is_final: false,
             impairment: None,
+            start_deadline: None,
             since: age,
             age,
             passed: false,
@@ -156,26 +168,41 @@ impl Monitor {
         result: ProbeResult,
         probe_time: Duration,
         bound: &BTreeSet<u16>,
+        traffic: Traffic,
         age: Duration,
     ) -> Option<Change> {
-        let (result, failure) = self.classify(result, probe_time);
+        let passed = result.passed;
+        let began = age.saturating_sub(probe_time);
+        self.has_timed_out = !passed && probe_time >= self.timeout(began);
+        let has_given_up = matches!(self.check.probe, Probe::Command(_)) && probe_time >= SLOW_FAILURE;
+        let got_error = !passed && !self.has_timed_out && !has_given_up;
+        let probe = FinishedProbe { age, duration: probe_time, has_timed_out: self.has_timed_out, got_error };
+        // One success does not make an impaired container healthy.
+        if passed && self.test.as_mut().is_some_and(|test| !test.record_success(probe, self.check.retries)) {
+            return None;
+        }
         let is_still_opening_ports = self.expectations.expects_port && self.allowance.lacks_ports(bound);
-        if !result.passed && is_still_opening_ports {
+        if !passed && is_still_opening_ports {
             self.state.observe_no_port(age);
         }
         // In a series of failures, keep the time of the first.
-        if result.passed || self.state.failures() == 0 {
-            self.since = age.saturating_sub(probe_time);
+        if passed || self.state.failures() == 0 {
+            self.since = began;
         }
-        let passed = result.passed;
         self.state.observe(&self.check, result, age);
         let is_final = self.state.is_final(&self.check, &self.allowance, age);
-        let is_impaired = is_final && self.state.was_healthy() && self.expectations.can_wait_for_leader;
-        self.impairment = failure.filter(|_| is_impaired);
+        if is_final && self.needs_traffic() {
+            self.test.get_or_insert_with(|| OverloadTest::new(age)).record_failure(probe, traffic);
+        } else {
+            self.test = None;
+        }
+        let has_time_left = self.state.health() == Health::Unhealthy && !is_final;
         let change = Change {
             health: self.state.health(),
             is_final,
-            impairment: self.impairment,
+            impairment: self.test.as_ref().map(OverloadTest::result),
+            start_deadline: has_time_left
+                .then(|| self.state.start_time(&self.check, &self.allowance, is_still_opening_ports)),
             since: self.since,
             age,
             passed,
@@ -188,22 +215,6 @@ impl Monitor {
         self.last_change = Some(change.clone());
         Some(change)
     }
-
-    /// Returns the result that counts, and how the probe has failed. An impaired container's probe has a longer
-    /// timeout, but counts as passed only within the configured one.
-    fn classify(&self, result: ProbeResult, probe_time: Duration) -> (ProbeResult, Option<Impairment>) {
-        let is_impaired = self.impairment.is_some();
-        match result.passed {
-            true if is_impaired && probe_time > self.check.timeout => {
-                let output = format!("it passed after {probe_time:.1?}, but its timeout is {:?}", self.check.timeout);
-                (ProbeResult { passed: false, output }, Some(Impairment::Slow))
-            }
-            true => (result, None),
-            false if probe_time < self.timeout() => (result, Some(Impairment::Errors)),
-            false if is_impaired => (result, Some(Impairment::Unresponsive)),
-            false => (result, Some(Impairment::Timeout)),
-        }
-    }
 }
 
 impl Change {
@@ -212,5 +223,6 @@ impl Change {
             && self.passed == other.passed
             && self.is_final == other.is_final
             && self.impairment == other.impairment
+            && self.start_deadline == other.start_deadline
     }
 }

@@ -24,6 +24,8 @@ pub const OUTPUT_LIMIT: usize = 4096;
 pub struct Check {
     pub probe: Probe,
     pub interval: Duration,
+    /// No `interval` is set, so a probe that has timed out is repeated at once.
+    pub repeats_after_timeout: bool,
     pub timeout: Duration,
     pub retries: u32,
     pub start_period: Duration,
@@ -64,6 +66,7 @@ pub fn resolve(spec: Option<&Healthcheck>, image: Option<&Healthcheck>) -> Optio
     Some(Check {
         probe: by_precedence().find_map(|check| probe_for_test(&check.test))?,
         interval: duration(|check| check.interval).unwrap_or(Healthcheck::DEFAULT_INTERVAL),
+        repeats_after_timeout: duration(|check| check.interval).is_none(),
         timeout: duration(|check| check.timeout).unwrap_or(Duration::from_secs(30)),
         retries: by_precedence().filter_map(|check| check.retries).find(|retries| *retries > 0).unwrap_or(3),
         start_period: duration(|check| check.start_period).unwrap_or(Duration::ZERO),
@@ -170,13 +173,15 @@ impl HealthState {
     /// Whether the container is unhealthy, and gets no more time. One that has been healthy gets none. One that never
     /// was may still be starting, and gets its `allowance`.
     pub fn is_final(&self, check: &Check, allowance: &StartAllowance, age: Duration) -> bool {
-        if self.health != Health::Unhealthy {
-            return false;
-        }
+        self.health == Health::Unhealthy && (self.was_healthy || age >= self.start_time(check, allowance, false))
+    }
+
+    /// The age at which the start of an unhealthy container ends. `lacks_ports`: assume that it never opens its ports.
+    pub(crate) fn start_time(&self, check: &Check, allowance: &StartAllowance, lacks_ports: bool) -> Duration {
         // If an earlier agent process saw the container turn unhealthy, the age is estimated from the probes' schedule.
         let scheduled = check.start_period.saturating_add(check.interval.saturating_mul(check.retries));
         let unhealthy_after = self.unhealthy_after.unwrap_or(scheduled);
-        self.was_healthy || age >= allowance.duration(unhealthy_after, self.without_port)
+        allowance.duration(unhealthy_after, if lacks_ports { Duration::MAX } else { self.without_port })
     }
 
     fn in_start_period(&self, check: &Check, age: Duration) -> bool {

@@ -1,9 +1,10 @@
-//! Reads where a container listens.
+//! Reads where a container listens, and its connections.
 
 use std::collections::BTreeSet;
 
 use roster_agent_containers::Runtime;
 use roster_agent_health::listener::{Observation, Wait};
+use roster_agent_network::InboundConnection;
 use roster_model::{id::TaskId, spec::ExposedPort};
 use roster_shim::clock::BootTime;
 
@@ -38,14 +39,18 @@ pub(super) async fn bound_ports<R: Runtime>(runtime: &R, task: &TaskId) -> BTree
     empty_after_error(task, runtime.bound_ports(task).await)
 }
 
+pub(super) async fn connections<R: Runtime>(runtime: &R, task: &TaskId) -> Vec<InboundConnection> {
+    empty_after_error(task, runtime.inbound_connections(task).await)
+}
+
 async fn read_sockets<R: Runtime>(runtime: &R, task: &TaskId, with_udp: bool) -> BTreeSet<ExposedPort> {
     empty_after_error(task, runtime.listening_ports(task, with_udp).await)
 }
 
 /// The usual reason for an error is an exit, which has its own watcher.
-fn empty_after_error<T>(task: &TaskId, sockets: std::io::Result<BTreeSet<T>>) -> BTreeSet<T> {
+fn empty_after_error<T: Default>(task: &TaskId, sockets: std::io::Result<T>) -> T {
     sockets.unwrap_or_else(|error| {
         tracing::debug!(%task, "cannot list the container's sockets: {error}");
-        BTreeSet::new()
+        T::default()
     })
 }

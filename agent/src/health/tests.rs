@@ -25,6 +25,7 @@ async fn probed_every(
     let check = Check {
         probe: Probe::Command(vec!["true".into()]),
         interval,
+        repeats_after_timeout: false,
         timeout: DEADLINE,
         retries: 1,
         start_period: Duration::ZERO,
@@ -34,7 +35,7 @@ async fn probed_every(
     let target = ProbeTarget { task: task.clone(), started, is_adopted };
     let expectations = Expectations { ports, has_own_sockets: true, expects_port: false, can_wait_for_leader: true };
     let monitor = Monitor::new(check, expectations, StartAllowance::default(), Health::Starting);
-    tokio::spawn(watch(runtime.clone(), target, monitor, changes, Arc::default()));
+    tokio::spawn(watch(runtime.clone(), target, monitor, Arc::default(), changes, Arc::default()));
     (runtime, task, received)
 }
 

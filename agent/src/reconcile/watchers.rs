@@ -12,7 +12,7 @@ use roster_agent_health::{
 use roster_model::{
     assignment::Assignment,
     id::TaskId,
-    task::{Desired, Health},
+    task::{Desired, Handling, Health},
 };
 use roster_shim::clock::BootTime;
 use roster_util::error::Chain;
@@ -70,6 +70,7 @@ impl<R: Runtime> Reconciler<R> {
     fn start_health_probes(&mut self, assignment: &Assignment, target: &ProbeTarget) {
         let task = &assignment.task;
         let (Some(local), Some(work)) = (self.tasks.get_mut(task), self.task_work.get_mut(task)) else { return };
+        work.kept_traffic.set(assignment.handling == Some(Handling::KeepTraffic));
         if work.probes.is_some() {
             return;
         }
@@ -88,7 +89,8 @@ impl<R: Runtime> Reconciler<R> {
         let expectations = Expectations::new(assignment, &image.exposed_ports, &check);
         let monitor = Monitor::new(check, expectations, start_allowance(assignment, observed), observed.checks.health);
         let (runtime, metrics) = (self.deps.runtime.clone(), self.deps.metrics.clone());
-        let probes = health::watch(runtime, target, monitor, self.health_changes.0.clone(), metrics);
+        let changes = self.health_changes.0.clone();
+        let probes = health::watch(runtime, target, monitor, work.kept_traffic.clone(), changes, metrics);
         work.probes = Some(tokio::spawn(probes).abort_handle());
     }
 

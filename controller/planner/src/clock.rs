@@ -10,6 +10,7 @@ use std::{sync::Arc, time::Duration};
 use imbl::{OrdMap, ordmap::DiffItem};
 use roster_controller_core::state::{Brake, ClusterState};
 use roster_model::{
+    cause::Cause,
     id::{NodeId, TaskId, Version},
     node::{Maintenance, Node, NodeState},
     task::{Health, Task, TaskState},
@@ -17,6 +18,9 @@ use roster_model::{
 };
 
 use super::locality::placement::is_schedulable;
+
+/// A replica that has passed its probes for this long, and then turns unhealthy, begins a new series of failures.
+const FULL_RECOVERY: Duration = Duration::from_secs(120);
 
 /// A point in time, as one controller sees it. Clones are cheap.
 #[derive(Clone, Debug, Default)]
@@ -73,6 +77,10 @@ struct Transition {
     assigned_at: Option<Timestamp>,
     /// How long the task was up before this transition, if it was observed running with a healthcheck.
     healthy_for: Option<Duration>,
+    /// When the container first turned unhealthy, since it was last healthy for [`FULL_RECOVERY`].
+    first_unhealthy: Option<Timestamp>,
+    /// When this task, or the last earlier one of its replica, exited after it had turned unhealthy.
+    last_health_restart: Option<Timestamp>,
     /// If the task's node was down at this transition: how long the task had been up when the node went down.
     uptime_before_loss: Option<Duration>,
 }
@@ -113,11 +121,17 @@ impl Clock {
         task.status.healthy_for.or_else(|| self.observed.transition(task)?.healthy_for).or_else(|| self.ran_for(task))
     }
 
-    /// Whether the task has been healthy, then unhealthy, and is up again without a restart.
-    pub(crate) fn has_recovered(&self, task: &Task) -> bool {
-        self.observed
-            .transition(task)
-            .is_some_and(|transition| transition.is_up && transition.healthy_for > Some(Duration::ZERO))
+    /// For how long an unhealthy task has been so, or has kept turning unhealthy.
+    pub(crate) fn since_first_unhealthy(&self, task: &Task) -> Duration {
+        match self.observed.transition(task).and_then(|transition| transition.first_unhealthy) {
+            Some(first) => self.steady.since(first),
+            None => self.since_transition(task),
+        }
+    }
+
+    /// How long ago the task, or an earlier one of its replica, last exited after it had turned unhealthy.
+    pub(crate) fn since_health_restart(&self, task: &Task) -> Option<Duration> {
+        Some(self.steady.since(self.observed.transitions.get(&task.id)?.last_health_restart?))
     }
 
     /// How long the task had been up when its node went down. Whether it kept running after that is unknown.
@@ -215,7 +229,10 @@ impl Observations {
             false => Transition::observed(task, previous, time.steady),
         };
         let uptime_before_loss = previous.and_then(|previous| self.uptime_before_loss(task, &previous));
-        self.transitions.insert(task.id.clone(), Transition { uptime_before_loss, ..transition });
+        let replaced = task.replaces.as_ref().and_then(|replaced| self.transitions.get(replaced));
+        let inherited = previous.as_ref().or(replaced).and_then(|earlier| earlier.last_health_restart);
+        let last_health_restart = if has_ended_unhealthy(task) { Some(transition.at) } else { inherited };
+        self.transitions.insert(task.id.clone(), Transition { uptime_before_loss, last_health_restart, ..transition });
     }
 
     fn observe_nodes(&mut self, state: &ClusterState, time: ObservationTime) {
@@ -272,7 +289,15 @@ impl Transition {
         let local_restarts = task.status.local_restart_count();
         let same_container = previous.filter(|previous| previous.local_restarts == local_restarts);
         let healthy_so_far = same_container.and_then(|previous| previous.healthy_until(now));
+        let mut first_unhealthy = same_container.and_then(|previous| previous.first_unhealthy);
+        if let Some(healthy_for) = task.status.healthy_for
+            && (first_unhealthy.is_none() || healthy_for >= FULL_RECOVERY)
+        {
+            first_unhealthy = Some(now);
+        }
         Self {
+            first_unhealthy,
+            last_health_restart: None,
             state: task.status.state,
             is_up: task.status.has_come_up(),
             local_restarts,
@@ -293,6 +318,13 @@ impl Transition {
             && self.is_up == task.status.has_come_up()
             && self.local_restarts == task.status.local_restart_count()
     }
+}
+
+/// Whether the task had been healthy, and has been stopped because it no longer was.
+pub(crate) fn has_ended_unhealthy(task: &Task) -> bool {
+    task.status.state.is_terminal()
+        && task.status.healthy_for.is_some()
+        && matches!(task.status.cause, Some(Cause::Unhealthy { .. }))
 }
 
 #[cfg(test)]

@@ -71,7 +71,8 @@ pub struct AwaitedListeners {
     /// Its predecessor's [`Listeners::bound_ports`]. With only some of them, it is still starting.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub bound_ports: BTreeSet<u16>,
-    /// Its update changes only probes or published ports, so it has no new reason to start slowly.
+    /// It has no new reason to start slowly: its update changes only probes or published ports, or it restarts a server
+    /// that was up with the same data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_same_start: bool,
     /// The port that its routes used before its update, which they keep if it listens on several.

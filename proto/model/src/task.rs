@@ -149,13 +149,17 @@ pub struct TaskStatus {
 pub enum Impairment {
     /// It listens on only some of its predecessor's ports. In all other cases, it has been healthy and no longer is.
     MissingPorts,
-    /// Its probe has timed out. One with a longer timeout will tell `Slow` from `Unresponsive`.
-    Timeout,
-    /// Its probe passes, but too late.
-    Slow,
-    /// It listens, and its probe fails.
+    /// Its agent has yet to find out whether it passes its probe without traffic.
+    #[serde(rename = "Timeout")]
+    Untested,
+    /// Its probe is late, and it cannot be tested without traffic, because its open connections keep bringing requests.
+    #[serde(rename = "Slow")]
+    Busy,
+    /// Like `Busy`, but its probe gets an error at once.
     Errors,
-    Unresponsive,
+    /// It fails its probe without traffic too.
+    #[serde(rename = "Unresponsive")]
+    Broken,
 }
 
 /// The leader's decision about a task with an [`Impairment`], which depends on the service's other replicas.

@@ -240,7 +240,7 @@ fn condition_from_wire(condition: wire::TaskCondition) -> Option<TaskCondition> 
 }
 
 twin_enum!(wire::Impairment, Impairment, "impairment", {
-    MissingPorts <=> MissingPorts, Timeout <=> Timeout, Slow <=> Slow, Errors <=> Errors, Unresponsive <=> Unresponsive,
+    MissingPorts <=> MissingPorts, Timeout <=> Untested, Slow <=> Busy, Errors <=> Errors, Unresponsive <=> Broken,
 });
 
 twin_enum!(wire::Handling, Handling, "handling", {

@@ -34,12 +34,12 @@ fn until_page(cluster: &TestCluster, path: &str, expected: &str) {
 
 /// `web` is unhealthy while `/data/locked` exists, and does not finish its start then. Its third replica removes that
 /// file when it stops.
-fn with_lock(stop_grace_period: &str) -> String {
+fn with_lock() -> String {
     let web = json!({
         "command": "while test -e /data/locked; do sleep 0.2; done; \
                     trap 'test -e /tmp/holder && rm /data/locked; exit' TERM; serve & wait",
         "healthcheck": {"test": "test -e /tmp/grace -o ! -e /data/locked", "interval": "1s"},
-        "ports": ["8080:8080"], "volumes": ["data:/data"], "stop_grace_period": stop_grace_period,
+        "ports": ["8080:8080"], "volumes": ["data:/data"], "stop_grace_period": "6s",
         "deploy": {"replicas": 3},
     });
     shop(json!({"web": web}))
@@ -60,7 +60,7 @@ fn take_lock(cluster: &TestCluster, restarted: usize) {
 #[ignore = "needs root"]
 fn the_holder_of_a_lock_is_restarted_although_the_first_restart_waits_for_it() {
     let cluster = TestCluster::up(1, 1);
-    apply(&cluster, &with_lock("6s"), TIMEOUT, 0);
+    apply(&cluster, &with_lock(), TIMEOUT, 0);
     let before = pids(&replicas(&cluster));
     take_lock(&cluster, 2);
     cluster.until_tasks("every replica to be replaced", 3, |task| {
@@ -72,48 +72,103 @@ fn the_holder_of_a_lock_is_restarted_although_the_first_restart_waits_for_it() {
     cluster.down();
 }
 
-#[test]
-#[ignore = "needs root"]
-fn why_shows_the_deadline_of_a_restart_and_an_apply_does_not_wait_for_it() {
-    let cluster = TestCluster::up(1, 1);
-    let file = with_lock("150s");
-    apply(&cluster, &file, TIMEOUT, 0);
-    take_lock(&cluster, 1);
-    wait::until("the deadline", || {
+#[track_caller]
+fn until_why_says(cluster: &TestCluster, text: &str) {
+    wait::until(text, || {
         let why = cluster.rctl(&["why", "web"]);
         let words = Vec::from_iter(why.stdout.split_whitespace().chain(why.stderr.split_whitespace())).join(" ");
-        if words.contains("shop/web.3 is unhealthy, and is restarted within 2m") { Ok(()) } else { Err(why) }
+        if words.contains(text) { Ok(()) } else { Err(why) }
     });
-    apply(&cluster, &file, TIMEOUT, 0);
-    assert!(get(&cluster, 8080, "/").unwrap().starts_with("web."));
+}
+
+#[track_caller]
+fn until_restarted_once(cluster: &TestCluster, count: usize) {
+    cluster.until_tasks("every replica to be replaced", count, |task| {
+        task["health"] == "healthy" && task["restarts"] == 1
+    });
+}
+
+/// `web` is unhealthy after [`break_replicas`], until it is restarted. Its start takes 8 s.
+fn breakable(replicas: u32, volumes: &[&str]) -> String {
+    let web = json!({
+        "command": "sleep 8; cp /shared/generation /www/ok; exec serve", "ports": ["8080:8080"],
+        "healthcheck": {"test": "cmp /shared/generation /www/ok", "interval": "1s"},
+        "volumes": ([&["data:/shared:ro"], volumes].concat()), "depends_on": ["db"],
+        "deploy": {"replicas": replicas, "restart_policy": {"window": "2m"}},
+    });
+    let db = json!({"command": "echo 1 > /data/generation; exec serve", "volumes": ["data:/data"]});
+    shop(json!({"web": web, "db": db}))
+}
+
+fn break_replicas(cluster: &TestCluster, generation: u32) {
+    cluster.ok(&["exec", "db", "sh", "-c", &format!("echo {generation} > /data/generation")]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn broken_replicas_restart_together_whatever_their_window_and_unwritten_volumes() {
+    let cluster = TestCluster::up(1, 1);
+    apply(&cluster, &breakable(4, &["/cache"]), TIMEOUT, 0);
+    for restarts in 1..=2 {
+        let before = pids(&replicas(&cluster));
+        break_replicas(&cluster, restarts + 1);
+        let mut states = BTreeSet::new();
+        wait::until("every replica to be replaced", || {
+            let tasks = replicas(&cluster);
+            let is_repaired = |task: &&Value| task["health"] == "healthy" && task["restarts"] == restarts;
+            let healthy = tasks.iter().filter(is_repaired).count();
+            let old = before.iter().filter(|pid| is_alive(**pid)).count();
+            states.insert((old, healthy));
+            if healthy == 4 { Ok(()) } else { Err(tasks) }
+        });
+        // These are the numbers of old replicas, and of new ones that are healthy.
+        assert!(states.contains(&(0, 0)), "{states:?}");
+        until_page(&cluster, "/ok", &(restarts + 1).to_string());
+    }
     cluster.ok(&["rm", "--volumes", "shop"]);
     cluster.down();
 }
 
 #[test]
 #[ignore = "needs root"]
-fn broken_replicas_restart_together_after_the_first() {
+fn replicas_with_their_own_data_take_turns_and_why_shows_the_deadline() {
+    let cluster = TestCluster::up(1, 1);
+    apply(&cluster, &breakable(3, &["/own"]).replace("sleep 8;", "touch /own/rows; sleep 8;"), TIMEOUT, 0);
+    let before = pids(&replicas(&cluster));
+    break_replicas(&cluster, 2);
+    until_why_says(&cluster, "s: it waits for the start of another replica");
+    assert!(before.iter().any(|pid| is_alive(*pid)));
+    until_restarted_once(&cluster, 3);
+    cluster.ok(&["rm", "--volumes", "shop"]);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn replicas_that_fail_three_probes_in_four_are_restarted() {
+    let cluster = TestCluster::up(1, 1);
+    let probe = "test ! -e /tmp/probes || { echo >> /tmp/probes; test $$(($$(wc -l < /tmp/probes) % 4)) = 0; }";
+    let web = json!({"healthcheck": {"test": probe, "interval": "1s"}, "deploy": {"replicas": 2}});
+    apply(&cluster, &shop(json!({"web": web})), TIMEOUT, 0);
+    for replica in ["web.1", "web.2"] {
+        cluster.ok(&["exec", replica, "touch", "/tmp/probes"]);
+    }
+    until_restarted_once(&cluster, 2);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_server_with_a_volume_gets_a_short_start_after_a_health_restart() {
     let cluster = TestCluster::up(1, 1);
     let web = json!({
-        "command": "sleep 8; cp /data/generation /www/ok; exec serve", "ports": ["8080:8080"],
-        "healthcheck": {"test": "cmp /data/generation /www/ok", "interval": "1s"},
-        "volumes": ["data:/data:ro"], "depends_on": ["db"], "deploy": {"replicas": 4},
+        "command": "test -e /data/outage || echo ok > /www/ok; rm -f /data/outage; exec serve", "ports": ["8080:8080"],
+        "volumes": ["data:/data"], "healthcheck": healthcheck("/ok"),
     });
-    let db = json!({"command": "echo 1 > /data/generation; exec serve", "volumes": ["data:/data"]});
-    apply(&cluster, &shop(json!({"web": web, "db": db})), TIMEOUT, 0);
-    let before = pids(&replicas(&cluster));
-    cluster.ok(&["exec", "db", "sh", "-c", "echo 2 > /data/generation"]);
-    let mut states = BTreeSet::new();
-    wait::until("every replica to be replaced", || {
-        let tasks = replicas(&cluster);
-        let healthy = tasks.iter().filter(|task| task["health"] == "healthy" && task["restarts"] == 1).count();
-        let old = before.iter().filter(|pid| is_alive(**pid)).count();
-        states.insert((old, healthy));
-        if healthy == 4 { Ok(()) } else { Err(tasks) }
-    });
-    // These are the numbers of old replicas, and of new ones that are healthy.
-    assert!(states.contains(&(3, 0)) && states.contains(&(0, 1)), "{states:?}");
-    until_page(&cluster, "/ok", "2");
+    apply(&cluster, &shop(json!({"web": web})), TIMEOUT, 0);
+    cluster.ok(&["exec", "web", "sh", "-c", "touch /data/outage; rm /www/ok"]);
+    until_why_says(&cluster, "it is restarted unless it is healthy 3");
+    until_page(&cluster, "/ok", "ok");
     cluster.ok(&["rm", "--volumes", "shop"]);
     cluster.down();
 }

@@ -4,6 +4,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 fn check(retries: u32, start_period: u64) -> Check {
     Check {
+        repeats_after_timeout: false,
         probe: Probe::Command(vec!["true".into()]),
         interval: SECOND,
         timeout: SECOND,

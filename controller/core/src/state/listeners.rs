@@ -18,7 +18,7 @@ use roster_model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, Service};
+use super::{ClusterState, HISTORY, Service};
 use crate::{
     message_pack,
     protocol::{CONVERGENCE, ONLY_PORT, PROBES},
@@ -134,6 +134,20 @@ impl ClusterState {
         last.is_some_and(|last| last.status.state == TaskState::Shutdown && last.status.killed_after.is_none())
     }
 
+    /// Whether the task restarts a server that was up with the same version and data, and has then failed. A database
+    /// may need a long recovery after that. If Roster or a user stopped the server, its data may have been replaced.
+    fn restarts_failed_server(&self, service: &Service, task: &Task) -> bool {
+        let Some(predecessor) = &task.predecessor else { return false };
+        let has_listened = predecessor.version == task.spec_version && predecessor.listeners.any;
+        let mut tasks = self.tasks_in(&service.id, &task.slot).rev();
+        let has_failed = match tasks.find(|other| other.status.listeners.is_some() || other.desired != Desired::Run) {
+            Some(last) => last.desired == Desired::Run && last.spec_version == task.spec_version,
+            // After several failed starts, the task that was up is no longer stored.
+            None => task.past.restarts as usize >= HISTORY,
+        };
+        has_listened && has_failed && !self.is_database(service)
+    }
+
     fn as_predecessor(&self, task: &Task) -> Option<Predecessor> {
         let listeners = task.status.listeners.as_deref()?.clone();
         Some(Predecessor::new(task.spec_version, listeners, self.task_ports(task)))
@@ -177,8 +191,11 @@ impl ClusterState {
         let (specs, is_update) = (old_spec.zip(new_spec), service.can_task_fail_update(task));
         let mut awaited = predecessor.awaited_by(&assignment.ports, &assignment.exposed, is_update);
         awaited.has_same_command = specs.is_some_and(|(old, new)| old.has_same_command(new));
-        awaited.has_same_start =
-            is_update && self.follows_clean_stop(task) && specs.is_some_and(|(old, new)| old.has_same_start(new));
+        awaited.has_same_start = if is_update {
+            self.follows_clean_stop(task) && specs.is_some_and(|(old, new)| old.has_same_start(new))
+        } else {
+            self.restarts_failed_server(service, task)
+        };
         let declares_no_port = assignment.ports.is_empty() && assignment.exposed.is_empty();
         let has_dropped_ports = declares_no_port && !predecessor.listeners.ports.is_empty();
         // With another command and without its ports, a server has become a worker.

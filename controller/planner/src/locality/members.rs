@@ -1,5 +1,5 @@
-//! Recognizes a database that replicates itself and has a service for each member: services of one stack with the same
-//! image and separate data.
+//! Recognizes the members of a database that replicates itself: the replicas of a service, or the services of one stack
+//! with the same image, if they have separate data.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -30,6 +30,14 @@ pub(crate) fn other_members<'a>(state: &'a ClusterState, service: &'a Service) -
     let others: Vec<_> = others.take(MAX_SERVICES).collect();
     let members: u32 = others.iter().chain([&service]).map(|service| member_count(service)).sum();
     if members < MIN_MEMBERS || others.len() == MAX_SERVICES { Vec::new() } else { others }
+}
+
+/// Whether the replica writes data that its service's other replicas do not have, as the member of a database does.
+pub(crate) fn has_own_data(state: &ClusterState, service: &Service, slot: &Slot) -> bool {
+    let spec = &service.spec;
+    spec.task.writable_volumes().any(VolumeName::is_template)
+        || spec.task.writable_sources().any(|source| spec.pins.get(source) == Some(&true))
+        || state.anonymous_volumes(service, slot).iter().any(|volume| state.may_have_data(volume))
 }
 
 /// Whether each has something that the other lacks.

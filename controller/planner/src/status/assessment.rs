@@ -10,6 +10,7 @@ use roster_model::{
     collect::CollectBTree,
     id::{ServiceName, StackName},
     service_state::{Assessment, Problem},
+    task::{Handling, Impairment},
     units::HumanDuration,
 };
 
@@ -20,7 +21,7 @@ use crate::{
         condition::ReplicaCondition,
         desired_slots::DesiredSlots,
         fallback,
-        impaired::{self, Decision},
+        impaired::{self, Decision, DelayReason},
         record::{Replica, TaskRecord},
         update::Update,
         verdict,
@@ -78,13 +79,23 @@ fn lacks_image(replica: &Replica) -> bool {
 }
 
 /// The warning about an unhealthy replica whose restart is delayed.
-fn restart_warning(Decision { task, restart_in, follows, .. }: &Decision) -> Option<String> {
-    let remaining = HumanDuration(Duration::from_secs(restart_in.as_ref()?.as_secs().max(1)));
-    let reason = match follows {
-        Some(first) => format!("it waits to see whether {} comes up and stays healthy", first.name()),
-        None => "it may only be overloaded".to_owned(),
-    };
+fn restart_warning(Decision { task, handling, delay }: &Decision) -> Option<String> {
+    let delay = delay.as_ref()?;
     let name = format!("{}/{}", task.service.stack, task.name());
+    let reason = match delay.reason {
+        DelayReason::MayBeOverloaded if task.status.impairment == Some(Impairment::Untested) => {
+            return Some(match handling {
+                Handling::KeepTraffic => {
+                    format!("{name} is unhealthy, and serves while the others are tested for overload")
+                }
+                _ => format!("{name} is unhealthy, and is restarted unless it passes its probes without traffic"),
+            });
+        }
+        DelayReason::MayBeOverloaded => "its open connections keep it busy, so it may only be overloaded",
+        DelayReason::LastRestartFailed => "its last restart did not help",
+        DelayReason::Turn => "it waits for the start of another replica",
+    };
+    let remaining = HumanDuration(Duration::from_secs(delay.left.as_secs().max(1)));
     Some(format!(
         "{name} is unhealthy, and is restarted within {remaining}: {reason}. `rctl restart {name}` does it now"
     ))

@@ -3,8 +3,9 @@
 //! The restart of an unhealthy replica takes these steps, of which this module is the third:
 //!
 //! 1. The agent's `Monitor` (in `agent/health`) counts `retries` failed probes in a row.
-//! 2. If the container has been healthy before, the agent keeps it running and reports an `Impairment`. If it has not,
-//!    the agent waits for the end of its `StartAllowance`, and continues with step 4 without the leader.
+//! 2. If the container has been healthy before, the agent keeps it running, probes it without traffic, and reports the
+//!    result as an `Impairment`. If it has not, the agent waits for the end of its `StartAllowance`, and continues with
+//!    step 4 without the leader.
 //! 3. [`impaired::decide`] chooses `Handling::Replace`, now or later. That is stored in the task's status, and reaches
 //!    the agent in the task's assignment. An agent that has had no leader for a few seconds, or is sent no handling, no
 //!    longer waits for it.
@@ -24,13 +25,9 @@ use crate::{
 
 /// Tells agents which unhealthy tasks to restart, and which keep their traffic.
 pub(crate) fn reconcile(builder: &mut PlanBuilder, service: &Service) {
-    for Decision { task, handling, restart_in, follows } in impaired::decide(&builder.state, service, &builder.clock) {
-        // No report marks the end of the first restarted replica's monitor period, after which the next may restart.
-        if let Some(first) = follows.filter(|first| first.is_up()) {
-            builder.wake_in(service.update_policy().monitor.saturating_sub(builder.clock.since_transition(&first)));
-        }
-        if let Some(left) = restart_in {
-            builder.wake_in(left);
+    for Decision { task, handling, delay } in impaired::decide(&builder.state, service, &builder.clock) {
+        if let Some(delay) = delay {
+            builder.wake_in(delay.left);
         }
         if handling != task.status.handling && !builder.is_full() {
             builder.push(Change::HandleTask { task: task.id.clone(), handling });

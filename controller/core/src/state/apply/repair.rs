@@ -192,9 +192,9 @@ fn has_failed_to_start(service: &Service, task: &Task) -> bool {
     has_timed_out && status.impairment.is_none() && !may_migrate_data(service)
 }
 
-/// Whether the container has been healthy and is broken. One that is slow, or lacks a port, still serves.
+/// Whether the container has been healthy and is broken. One that is busy, or lacks a port, still serves.
 fn is_no_longer_healthy(task: &Task) -> bool {
-    matches!(task.status.impairment, Some(Impairment::Errors | Impairment::Timeout | Impairment::Unresponsive))
+    matches!(task.status.impairment, Some(Impairment::Errors | Impairment::Untested | Impairment::Broken))
 }
 
 /// Whether the service has writable data. A slow start may then be a migration, which must not be interrupted.

@@ -27,6 +27,7 @@ pub(super) fn status(world: &World, options: &[&str]) -> TaskStatus {
         "Starting" => TaskState::Starting,
         "Running" => TaskState::Running,
         "Shutdown" => TaskState::Shutdown,
+        "Failed" => TaskState::Failed,
         other => panic!("no such state: {other}"),
     };
     let mut status = TaskStatus::new(state, world.now);
@@ -50,15 +51,15 @@ pub(super) fn status(world: &World, options: &[&str]) -> TaskStatus {
             status.listeners = Some(Listeners { start_time: Some(Duration::ZERO), ..Listeners::default() }.into())
         }
         ["missing-ports"] => (status.health, status.impairment) = (Health::Starting, Some(Impairment::MissingPorts)),
-        [kind @ ("timeout" | "slow" | "errors" | "unresponsive")] => {
+        [kind @ ("untested" | "busy" | "errors" | "broken")] => {
             status.health = Health::Unhealthy;
             status.cause = Some(Cause::Unhealthy { failures: 3, output: String::new() });
             status.healthy_for = Some(Duration::from_secs(6));
             status.impairment = Some(match *kind {
-                "timeout" => Impairment::Timeout,
-                "slow" => Impairment::Slow,
+                "untested" => Impairment::Untested,
+                "busy" => Impairment::Busy,
                 "errors" => Impairment::Errors,
-                _ => Impairment::Unresponsive,
+                _ => Impairment::Broken,
             });
         }
         ["not-ready"] => status.readiness = Readiness::NotReady,

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use roster_agent_health::{
-    Checks, Expectations, Monitor, StartAllowance,
+    Checks, Expectations, Monitor, StartAllowance, Traffic,
     listener::{Observation, REPORT_DELAY, Wait},
     readiness::{ReadinessWait, ReadyState},
     verdict::{self, Check, HealthState, ProbeResult},
@@ -11,7 +11,7 @@ use roster_agent_health::{
 use roster_model::{
     assignment::Assignment,
     spec::ExposedPort,
-    task::{Health, LocalRestarts},
+    task::{Handling, Health, LocalRestarts},
 };
 
 use super::programs::{Environment, Process};
@@ -35,6 +35,8 @@ struct Healthcheck {
     monitor: Monitor,
     next_probe: u64,
     running: Option<RunningProbe>,
+    /// See [`Traffic::kept_until`].
+    kept_until: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -80,7 +82,7 @@ impl Agent {
             let expectations = Expectations::new(&agent.assignment, &BTreeSet::new(), &check);
             let monitor = Monitor::new(check, expectations, agent.allowance.clone(), Health::Starting);
             let next_probe = whole_seconds(monitor.pause(Duration::ZERO));
-            agent.healthcheck = Some(Healthcheck { monitor, next_probe, running: None });
+            agent.healthcheck = Some(Healthcheck { monitor, next_probe, running: None, kept_until: 0 });
             agent.checks.health = Health::Starting;
         }
         if let Some(check) = agent.assignment.spec.readiness.as_ref().and_then(verdict::resolve_readiness) {
@@ -106,6 +108,12 @@ impl Agent {
             && self.healthcheck.as_ref().is_none_or(|healthcheck| healthcheck.running.is_none())
     }
 
+    /// The container's age at its healthcheck's next probe, or at the end of the one that is running.
+    pub(super) fn next_probe(&self) -> u64 {
+        let Some(healthcheck) = &self.healthcheck else { return 0 };
+        healthcheck.running.map_or(healthcheck.next_probe, |probe| probe.end)
+    }
+
     /// Does what is due at the process's age. `can_be_ready`: its readiness probe may pass.
     pub(super) fn observe(&mut self, process: &Process, can_be_ready: bool, environment: &Environment) {
         if self.checks.unhealthy.is_none() {
@@ -121,6 +129,10 @@ impl Agent {
         let (Some(healthcheck), Some(spec)) = (&mut self.healthcheck, &self.assignment.spec.healthcheck) else {
             return;
         };
+        if self.assignment.handling == Some(Handling::KeepTraffic) {
+            healthcheck.kept_until = process.age;
+        }
+        let age = Duration::from_secs(process.age);
         let monitor = &mut healthcheck.monitor;
         if healthcheck.running.is_none() {
             let is_due = process.age >= healthcheck.next_probe;
@@ -129,15 +141,16 @@ impl Agent {
                 return;
             }
             let timeout = monitor.check().timeout.as_secs();
-            let (passes, took) = process.probe(&spec.test, timeout, monitor.timeout().as_secs(), environment);
+            let (passes, took) = process.probe(&spec.test, timeout, monitor.timeout(age).as_secs(), environment);
             if is_due || passes {
                 healthcheck.running = Some(RunningProbe { passes, began: process.age, end: process.age + took });
             }
         }
         let Some(probe) = healthcheck.running.take_if(|probe| probe.end <= process.age) else { return };
-        let age = Duration::from_secs(process.age);
+        let traffic =
+            Traffic { kept_until: Duration::from_secs(healthcheck.kept_until), ..process.traffic(environment) };
         let took = Duration::from_secs(probe.end - probe.began);
-        if let Some(change) = monitor.observe(result(probe.passes), took, &bound_ports(process), age) {
+        if let Some(change) = monitor.observe(result(probe.passes), took, &bound_ports(process), traffic, age) {
             self.checks.record(change, self.assignment.spec.plain.is_some());
         }
         healthcheck.next_probe = process.age + whole_seconds(monitor.pause(age));

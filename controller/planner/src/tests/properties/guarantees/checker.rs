@@ -353,7 +353,7 @@ impl Checker<'_> {
                 && earlier.has_lasted(service.spec.update.monitor.as_secs() + 1)
                 && matches!(earlier.stop, Some((StopReason::Updated, _)))
                 && service.rollout.earlier.as_ref().is_some_and(|stored| stored.version == earlier.version)
-                && earlier.volume.is_none()
+                && !earlier.has_volume()
                 && !earlier.is_job
                 // A stop and a start ask for the latest version without any check.
                 && !earlier.was_stopped
@@ -430,7 +430,7 @@ impl Checker<'_> {
             let has_choice =
                 self.world.state.nodes.values().any(|node| node.id != new.node && self.accepts(node, &own_spec));
             self.require(
-                !is_stuck || !has_choice || new.volume.is_some() || matches!(new.slot, Slot::Node(_)),
+                !is_stuck || !has_choice || new.has_volume() || matches!(new.slot, Slot::Node(_)),
                 "a failing replica tries another node",
                 service,
             );

@@ -1,26 +1,28 @@
 //! Searches for harm that Roster's rules do: plays the same history in Roster and in the plain orchestrator.
 //!
-//! [`histories`] draws them, and [`expectations`] says where Roster must keep up, and what it protects where it does not.
+//! [`histories`] draws them. [`repairs`] has the bound for restarts, and [`expectations`] says where an update must keep
+//! up, and what it protects where it does not.
 
 mod examples;
 mod expectations;
 mod histories;
+mod repairs;
 
-use std::ops::Range;
+use std::{cell::RefCell, ops::Range};
 
-use proptest::prelude::*;
-use roster_model::{
-    cause::Cause,
-    id::{ServiceId, Slot},
-    task::TaskState,
+use proptest::test_runner::TestRunner;
+use roster_model::{cause::Cause, id::ServiceId, task::TaskState};
+
+use self::{
+    histories::{History, Peer, Setup, Step, history, mistype_probe},
+    repairs::Delays,
 };
-
-use self::histories::{History, Peer, Setup, Step, history, mistype_probe};
 use super::{
     actions::{Action, NodeAction, apply_file, perform},
     client::Client,
+    hosts::{Container, Hosts},
     plain::{self, Plain},
-    programs::{Environment, Fault, Program},
+    programs::{Environment, Fault, Process, Program},
     simulation::Simulation,
 };
 use crate::{
@@ -32,13 +34,22 @@ use crate::{
 const BEFORE: u64 = 400;
 const AFTER: u64 = 1500;
 
-proptest! {
-    #![proptest_config(config(1_500))]
-
-    #[test]
-    fn roster_keeps_up_with_a_plain_orchestrator(history in history()) {
-        play(&history);
+#[test]
+fn roster_keeps_up_with_a_plain_orchestrator() {
+    let config = config(1_500);
+    let cases = config.cases;
+    let delays = RefCell::new(Delays::default());
+    let result = TestRunner::new(config).run(&history(), |history| {
+        let comparison = play(&history);
+        delays.borrow_mut().record(&comparison);
+        Ok(())
+    });
+    if let Err(failure) = result {
+        panic!("{failure}");
     }
+    let delays = delays.into_inner();
+    println!("{delays}");
+    assert!(delays.health_histories >= cases / 3, "too few histories had a health fault");
 }
 
 /// What the clients of `web` have seen of one orchestrator. All times are seconds since the history began.
@@ -46,18 +57,36 @@ proptest! {
 struct Timeline {
     /// While it is without service, the last one ends at [`u64::MAX`].
     outages: Vec<Range<u64>>,
+    /// The same for the periods in which any replica did not work.
+    degradations: Vec<Range<u64>>,
     /// Since when all replicas have worked with the file's spec.
     complete_since: Option<u64>,
 }
 
+/// Begins or ends a period.
+fn record_period(periods: &mut Vec<Range<u64>>, time: u64, is_in_period: bool) {
+    match periods.last_mut().filter(|period| period.end == u64::MAX) {
+        Some(period) if !is_in_period => period.end = time,
+        None if is_in_period => periods.push(time..u64::MAX),
+        _ => {}
+    }
+}
+
 impl Timeline {
-    fn record(&mut self, time: u64, serves: bool, is_complete: bool) {
-        match self.outages.last_mut().filter(|outage| outage.end == u64::MAX) {
-            Some(outage) if serves => outage.end = time,
-            None if !serves => self.outages.push(time..u64::MAX),
-            _ => {}
-        }
+    fn record(&mut self, time: u64, serves: bool, has_all_replicas: bool, is_complete: bool) {
+        record_period(&mut self.outages, time, !serves);
+        record_period(&mut self.degradations, time, !has_all_replicas);
         self.complete_since = is_complete.then(|| self.complete_since.unwrap_or(time));
+    }
+
+    /// Since when all replicas have worked. [`u64::MAX`] if one does not.
+    fn repaired_since(&self) -> u64 {
+        self.degradations.last().map_or(0, |period| period.end)
+    }
+
+    /// The seconds without service from the first step on.
+    fn downtime(&self) -> u64 {
+        self.outages.iter().map(|outage| outage.end.saturating_sub(outage.start.max(BEFORE))).sum()
     }
 
     /// [`u64::MAX`] if it does not serve.
@@ -78,18 +107,22 @@ struct Comparison {
     plain: Plain,
     roster_timeline: Timeline,
     plain_timeline: Timeline,
-    /// With their times.
+    /// Those that have had an effect, with their times.
     steps: Vec<(Step, u64)>,
 }
 
 fn play(History { setup, steps }: &History) -> Comparison {
     let mut comparison = Comparison::new(*setup);
     for (index, (step, seconds)) in steps.iter().enumerate() {
+        comparison.align_probes();
         comparison.perform(*step);
         comparison.run(if index + 1 == steps.len() { AFTER } else { *seconds });
         comparison.check_exit_code();
     }
+    comparison.check_start_allowances();
+    comparison.check_repair();
     comparison.check_recovery();
+    comparison.check_total_downtime();
     comparison.check_completion();
     comparison.check_mistake();
     comparison.check_overload();
@@ -116,6 +149,7 @@ impl Comparison {
         for node in NODES {
             perform(&mut comparison.roster, Action::Node(node, NodeAction::PowerOn));
         }
+        comparison.change_environments(|environment| environment.keeps_connections = setup.keeps_connections);
         comparison.release(setup.program, None);
         comparison.set_demand(setup.replicas);
         comparison.roster.client = None;
@@ -132,19 +166,33 @@ impl Comparison {
     fn run(&mut self, seconds: u64) {
         let Self { web, roster, plain, roster_timeline, plain_timeline, .. } = self;
         roster.run_observed(seconds, |roster| {
-            roster_timeline.record(roster.now(), roster.hosts.serves_clients(web), is_complete(roster, web));
+            let serves = roster.hosts.serves_clients(web);
+            roster_timeline.record(roster.now(), serves, has_all_replicas(roster, web), is_complete(roster, web));
         });
+        let mut record = |plain: &Plain| {
+            let now = plain.environment.now;
+            plain_timeline.record(now, plain.serves(web), plain.has_all_replicas(web), plain.is_complete(web));
+        };
+        record(plain);
         while plain.environment.now < roster.now() {
             plain.run_until(roster.now());
-            plain_timeline.record(plain.environment.now, plain.serves(web), plain.is_complete(web));
+            record(plain);
         }
     }
 
     fn perform(&mut self, step: Step) {
         let now = self.roster.now();
-        self.steps.push((step, now));
-        // Its result would depend on this step too.
-        self.roster.client = None;
+        // The result of the last apply would depend on this step too.
+        let client = self.roster.client.take();
+        if self.try_step(step, now) {
+            self.steps.push((step, now));
+        } else {
+            self.roster.client = client;
+        }
+    }
+
+    /// Returns whether the step has had an effect.
+    fn try_step(&mut self, step: Step, now: u64) -> bool {
         match step {
             Step::Release(program, peer) => self.release(program, peer),
             Step::MistypeProbe => {
@@ -153,17 +201,19 @@ impl Comparison {
             }
             Step::ApplyAgain => self.apply(),
             // Without a healthcheck, neither orchestrator would notice.
-            Step::Fail(..) | Step::SpoilNextStart if !self.setup.has_healthcheck() => {}
-            Step::Fail(Fault::HoldsLock, _) => self.fail(1, Some(Fault::HoldsLock)),
-            Step::Fail(fault, count) => self.fail(count, Some(fault)),
-            Step::Crash(count) => self.fail(count, None),
+            Step::Fail(..) | Step::SpoilNextStart if !self.setup.has_healthcheck() => return false,
+            Step::Fail(Fault::HoldsLock, _) => return self.fail(1, Some(Fault::HoldsLock)) > 0,
+            Step::Fail(fault, count) => return self.fail(count, Some(fault)) > 0,
+            Step::Crash(count) => return self.fail(count, None) > 0,
             Step::Outage(seconds) => self.change_environments(|environment| environment.outage_end = now + seconds),
             Step::SpoilNextStart => self.change_environments(|environment| environment.spoils_next_start = true),
             Step::Overload(overload, seconds) => {
                 self.change_environments(|environment| environment.overload = Some((overload, now + seconds)));
             }
+            Step::Demand(_) if !self.setup.has_autoscaler => return false,
             Step::Demand(replicas) => self.set_demand(replicas),
         }
+        true
     }
 
     fn set_demand(&mut self, replicas: u32) {
@@ -201,29 +251,58 @@ impl Comparison {
         for (name, spec) in &self.roster.file {
             let count = if *name == "web" { self.setup.replicas } else { 1 };
             let replicas = (0..count).map(|_| plain::Replica::default()).collect();
-            let new = plain::Service { spec: spec.task.clone(), replicas };
+            let new = plain::Service { spec: spec.task.clone(), restart: spec.restart.clone(), replicas };
             self.plain.services.entry(service_id(name)).or_insert(new).spec = spec.task.clone();
         }
     }
 
-    /// Gives the last replicas the fault, or kills them. It skips those that are not up in both orchestrators.
-    fn fail(&mut self, count: usize, fault: Option<Fault>) {
-        let replicas = &mut self.plain.services.get_mut(&self.web).unwrap().replicas;
-        for replica in replicas.iter_mut().rev().take(count) {
-            let Some(theirs) = replica.container.as_mut().filter(|container| container.is_up()) else { continue };
-            let slot: &Slot = &theirs.process.slot;
-            let mut running = self.roster.hosts.running();
-            let Some(ours) = running.find(|run| run.service == self.web && run.slot == *slot && run.serves()) else {
-                continue;
-            };
-            ours.process.fault = fault;
-            theirs.process.fault = fault;
+    /// Gives the last replicas the fault, or kills them. It skips those that do not work in both orchestrators, and
+    /// returns the number of the others.
+    fn fail(&mut self, count: usize, fault: Option<Fault>) -> usize {
+        let service = self.plain.services.get_mut(&self.web).unwrap();
+        let mut failed = 0;
+        for replica in service.replicas.iter_mut().rev().take(count) {
+            let Some(theirs) = replica.container.as_mut() else { continue };
+            let Some(ours) = find_counterpart(&mut self.roster.hosts, theirs) else { continue };
+            ours.process.set_fault(fault);
+            theirs.process.set_fault(fault);
+            failed += 1;
             if fault.is_none() {
                 ours.exit = Some((TaskState::Failed, Cause::Signaled { signal: 9 }));
-                replica.restart(self.plain.environment.now);
+                replica.restart(&service.restart, self.plain.environment.now);
+            }
+        }
+        failed
+    }
+
+    /// Makes both orchestrators probe at the same moments, so that neither notices the next fault sooner by chance.
+    fn align_probes(&mut self) {
+        let replicas = &mut self.plain.services.get_mut(&self.web).unwrap().replicas;
+        for theirs in replicas.iter_mut().filter_map(|replica| replica.container.as_mut()) {
+            let Some(ours) = find_counterpart(&mut self.roster.hosts, theirs) else { continue };
+            // An overload makes probes fail at different moments, because the two treat it differently.
+            if ours.agent.checks.failed_probe.is_none() || ours.process.is_overloaded() {
+                theirs.restart_probes(ours.agent.next_probe().saturating_sub(ours.process.age));
             }
         }
     }
+}
+
+/// Roster's container for the same replica, if both are up and have no fault.
+fn find_counterpart<'a>(hosts: &'a mut Hosts, theirs: &plain::Container) -> Option<&'a mut Container> {
+    let Process { service, slot, fault, .. } = &theirs.process;
+    if !theirs.is_up() || fault.is_some() {
+        return None;
+    }
+    hosts
+        .running()
+        .find(|run| run.service == *service && run.slot == *slot && run.serves() && run.process.fault.is_none())
+}
+
+/// Whether every replica works, with any spec.
+fn has_all_replicas(Simulation { world, hosts, .. }: &Simulation, web: &ServiceId) -> bool {
+    let works = |run: &&Container| run.service == *web && run.serves() && run.process.works(&hosts.environment);
+    hosts.containers.iter().filter(works).count() >= world.state.services[web].replicas().unwrap() as usize
 }
 
 /// Whether every replica works with the file's spec.

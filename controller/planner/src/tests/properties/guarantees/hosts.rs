@@ -67,6 +67,10 @@ pub(super) struct Container {
 }
 
 impl Container {
+    pub(super) fn has_volume(&self) -> bool {
+        self.volume.is_some() || self.agent.assignment.spec.has_anonymous_volumes()
+    }
+
     pub(super) fn mounts_project(&self) -> bool {
         self.volume.as_ref().is_some_and(|volume| volume.as_str() == PROJECT)
     }

@@ -1,7 +1,12 @@
 //! The programs in containers: what they are made of, and what they do from second to second under any orchestrator.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
+use roster_agent_health::{Queue, Traffic};
 use roster_model::{
     id::{ServiceId, Slot},
     spec::{ExposedPort, HealthTest, Protocol, TaskSpec},
@@ -10,6 +15,7 @@ use roster_model::{
 pub(super) const PORT: ExposedPort = tcp(80);
 /// A second port that the file may declare.
 pub(super) const METRICS_PORT: ExposedPort = tcp(9100);
+pub(super) const DATABASE_PORT: ExposedPort = tcp(5432);
 const SIDE_PORT: ExposedPort = tcp(9010);
 const WRONG_PORT: ExposedPort = tcp(3000);
 /// When a program opens the port that it has besides its main one.
@@ -133,7 +139,12 @@ pub(super) struct Program {
 pub(super) enum Fault {
     Hangs,
     Errors,
-    Slow,
+    /// It answers later than a probe's timeout, and its requests remain for so many seconds after its traffic ends.
+    Slow(u64),
+    /// Three probes in a row fail, and then so many pass.
+    Intermittent(u32),
+    /// It answers errors only while it gets requests, like a program that has leaked most of its connection pool.
+    FailsUnderLoad,
     /// All replicas answer errors, and none finishes its start.
     HoldsLock,
 }
@@ -141,7 +152,8 @@ pub(super) enum Fault {
 /// What an overloaded replica does with requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Overload {
-    Queues,
+    /// With the seconds that it needs for its queue.
+    Queues(u64),
     Refuses,
 }
 
@@ -167,6 +179,8 @@ pub(super) struct Environment {
     pub(super) is_locked: bool,
     /// With its end.
     pub(super) overload: Option<(Overload, u64)>,
+    /// Clients send their requests over open connections, which stay when a replica leaves load balancing.
+    pub(super) keeps_connections: bool,
     /// The next program that finishes its start answers errors.
     pub(super) spoils_next_start: bool,
     /// When that has last happened.
@@ -226,12 +240,17 @@ pub(super) struct Process {
     pub(super) age: u64,
     /// It has finished its start.
     pub(super) is_ready: bool,
+    /// The age at which it last had not finished its start.
+    unready_until: u64,
     pub(super) fault: Option<Fault>,
     pub(super) exit_code: Option<i32>,
     progress: u64,
     has_lease: bool,
-    /// The seconds for which it stays overloaded without new requests.
+    gets_requests: bool,
+    /// The seconds for which it has work left without new requests.
     backlog: u64,
+    /// The probes since it got an intermittent fault.
+    probes: Cell<u32>,
 }
 
 impl Process {
@@ -245,11 +264,14 @@ impl Process {
             is_job,
             age: 0,
             is_ready: false,
+            unready_until: 0,
             fault: None,
             exit_code: None,
             progress: 0,
             has_lease: false,
+            gets_requests: false,
             backlog: 0,
+            probes: Cell::new(0),
         }
     }
 
@@ -260,19 +282,28 @@ impl Process {
     /// Lets time pass: at most a second, unless it is steady.
     pub(super) fn advance(&mut self, seconds: u64, gets_traffic: bool, environment: &mut Environment) {
         self.age += seconds;
+        if !self.is_ready {
+            self.unready_until = self.age;
+        }
         if self.program.lease > 0 && !self.has_lease {
             self.has_lease = environment.lease_ends.get(&self.slot).is_none_or(|end| *end <= environment.now);
         }
-        let overload = if gets_traffic && self.is_affected { environment.current_overload() } else { None };
-        self.backlog = match overload {
-            Some(Overload::Queues) => SHORT,
-            Some(Overload::Refuses) => 1,
-            None => self.backlog.saturating_sub(seconds),
+        self.gets_requests = self.is_affected && (gets_traffic || environment.keeps_connections && self.gets_requests);
+        self.backlog = match (self.fault, environment.current_overload()) {
+            _ if !self.gets_requests => self.backlog.saturating_sub(seconds),
+            (Some(Fault::Slow(backlog)), _) | (_, Some(Overload::Queues(backlog))) => backlog,
+            (Some(Fault::FailsUnderLoad), _) | (_, Some(Overload::Refuses)) => 1,
+            _ => self.backlog.saturating_sub(seconds),
         };
         self.exit_code = self.due_exit_code(environment);
         if self.exit_code.is_none() && !self.is_ready && !self.is_blocked(environment) {
             self.continue_start(seconds, environment);
         }
+    }
+
+    pub(super) fn set_fault(&mut self, fault: Option<Fault>) {
+        self.fault = fault;
+        self.probes.set(0);
     }
 
     fn continue_start(&mut self, seconds: u64, environment: &mut Environment) {
@@ -318,6 +349,15 @@ impl Process {
         if ignores_signal { STOP_GRACE_PERIOD } else { 0 }
     }
 
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.backlog > 0
+    }
+
+    /// For how long its main port has been closed.
+    pub(super) fn time_without_port(&self) -> u64 {
+        if self.program.ports == Ports::AtOnce { 0 } else { self.unready_until }
+    }
+
     /// Its ports, each with whether other containers can reach it.
     pub(super) fn ports(&self) -> impl Iterator<Item = (ExposedPort, bool)> {
         let main = match self.program.app {
@@ -338,7 +378,9 @@ impl Process {
 
     /// Whether a client's request would succeed, if it is patient and retries during an overload.
     pub(super) fn works(&self, environment: &Environment) -> bool {
-        self.own_response(environment) == Response::Correct && self.program.app != App::NeverListens
+        self.own_response(environment) == Response::Correct
+            && self.fault.is_none()
+            && self.program.app != App::NeverListens
     }
 
     /// The response on localhost, apart from overload.
@@ -348,16 +390,36 @@ impl Process {
             (Some(Fault::Errors | Fault::HoldsLock), _) | (_, App::NeverHealthy | App::WrongPort) => Response::Error,
             _ if !self.is_ready || self.is_blocked(environment) => Response::Error,
             (_, App::HealthyOnce) if self.age > self.program.start + 1 => Response::Error,
-            (Some(Fault::Slow), _) => Response::Late,
-            (None, _) => Response::Correct,
+            (Some(Fault::Slow(_)), _) => Response::Late,
+            (Some(Fault::Intermittent(passes)), _) if self.probes.get() % (3 + passes) < 3 => Response::Error,
+            (Some(Fault::FailsUnderLoad), _) if self.backlog > 0 => Response::Error,
+            _ => Response::Correct,
         }
+    }
+
+    /// What its connections show.
+    pub(super) fn traffic(&self, environment: &Environment) -> Traffic {
+        if self.fault == Some(Fault::Hangs) {
+            return Traffic { queue: Queue::Stuck, ..Traffic::default() };
+        }
+        let is_in_use = environment.keeps_connections && self.gets_requests;
+        let queue = if self.backlog > 0 || is_in_use { Queue::Moving } else { Queue::Empty };
+        Traffic { queue, reuse_time: is_in_use.then_some(Duration::from_secs(1)), ..Traffic::default() }
     }
 
     /// Whether a probe passes, and after how many seconds it ends. The file sets `timeout`; the probe may take `limit`.
     pub(super) fn probe(&self, test: &HealthTest, timeout: u64, limit: u64, environment: &Environment) -> (bool, u64) {
         let has_command = |command: &str| matches!(test, HealthTest::Shell(text) if text == command);
-        let response = match (self.own_response(environment), environment.overload) {
-            (Response::Correct, Some((Overload::Queues, _))) if self.backlog > 0 => Response::Late,
+        let own_response = self.own_response(environment);
+        self.probes.set(self.probes.get() + 1);
+        let response = match (own_response, environment.overload) {
+            (Response::Correct, Some((Overload::Queues(_), _))) if self.backlog > 0 => {
+                let patience = if has_command(PROBE_WITH_TIMEOUT) { timeout / 2 } else { timeout };
+                if !self.gets_requests && self.backlog <= patience.min(limit) {
+                    return (!has_command(MISTYPED_PROBE), self.backlog);
+                }
+                Response::Late
+            }
             (Response::Correct, Some((Overload::Refuses, _))) if self.backlog > 0 => Response::Error,
             (response, _) => response,
         };
@@ -365,8 +427,7 @@ impl Process {
             _ if has_command(MISTYPED_PROBE) => (false, 0),
             Response::Correct => (true, 0),
             Response::Error => (false, 0),
-            Response::Late | Response::None if has_command(PROBE_WITH_TIMEOUT) => (false, timeout / 2),
-            Response::Late if timeout < limit => (true, timeout + 1),
+            Response::Late | Response::None if has_command(PROBE_WITH_TIMEOUT) => (false, limit.min(timeout / 2)),
             Response::Late | Response::None => (false, limit),
         }
     }

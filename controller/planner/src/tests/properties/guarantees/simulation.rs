@@ -356,6 +356,9 @@ impl Simulation {
         {
             self.hosts.data.insert(volume, node.clone());
         }
+        if container.agent.assignment.spec.has_anonymous_volumes() {
+            self.world.report_volume(task, false);
+        }
         self.hosts.containers.push(container);
     }
 }

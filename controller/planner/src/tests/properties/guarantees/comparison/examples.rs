@@ -3,7 +3,7 @@
 use super::{
     super::programs::{Absence, App, Fault, Overload, Ports, Program},
     Comparison,
-    histories::{History, Peer, Probe, Setup, Step},
+    histories::{History, Peer, Probe, Setup, Step, Storage},
 };
 
 /// A healthcheck probes it every 5 s, and its program starts at once.
@@ -12,7 +12,10 @@ fn service(replicas: u32) -> Setup {
         replicas,
         probe: Probe::Healthcheck,
         has_short_probes: true,
-        has_volume: false,
+        storage: Storage::None,
+        has_long_monitor: false,
+        has_long_window: false,
+        keeps_connections: false,
         rolls_back: false,
         has_autoscaler: false,
         program: Program::default(),
@@ -35,7 +38,7 @@ fn has_apply_succeeded(comparison: &Comparison) -> bool {
 fn an_overloaded_replica_does_not_fail_an_update() {
     let program = Program { lease: 10, ..Program::default() };
     let setup = Setup { probe: Probe::HealthcheckWithTimeout, program: Program { start: 1, ..program }, ..service(2) };
-    let comparison = play(setup, &[(Step::Overload(Overload::Queues, 150), 90), (Step::Release(program, None), 0)]);
+    let comparison = play(setup, &[(Step::Overload(Overload::Queues(3), 150), 90), (Step::Release(program, None), 0)]);
     assert!(has_apply_succeeded(&comparison));
 }
 
@@ -74,7 +77,7 @@ fn an_update_that_is_scaled_to_zero_before_its_verdict_goes_back_later() {
 
 #[test]
 fn the_members_of_a_database_follow_each_other_as_soon_as_a_restart_has_helped() {
-    let comparison = play(Setup { has_volume: true, ..service(3) }, &[(Step::Fail(Fault::Errors, 3), 0)]);
+    let comparison = play(Setup { storage: Storage::Volume, ..service(3) }, &[(Step::Fail(Fault::Errors, 3), 0)]);
     assert!(since_first_step(&comparison, comparison.roster_timeline.complete_since.unwrap()) < 60);
 }
 
@@ -98,7 +101,7 @@ fn an_update_does_not_wait_for_the_interval_of_a_healthcheck() {
 #[test]
 fn a_migration_of_a_volume_is_not_interrupted_although_its_port_is_open() {
     let program = Program { ports: Ports::AtOnce, ..Program::default() };
-    let setup = Setup { has_volume: true, program, ..service(1) };
+    let setup = Setup { storage: Storage::Volume, program, ..service(1) };
     let comparison = play(setup, &[(Step::Release(Program { migration: 150, ..program }, None), 0)]);
     assert_eq!(health_restarts(&comparison), 0);
     assert!(has_apply_succeeded(&comparison));
@@ -114,7 +117,7 @@ fn a_wrong_port_gets_no_time_for_a_migration() {
 #[test]
 fn a_migration_that_was_interrupted_gets_longer() {
     let migrates = Program { migration: 400, ..Program::default() };
-    let comparison = play(Setup { has_volume: true, ..service(1) }, &[(Step::Release(migrates, None), 0)]);
+    let comparison = play(Setup { storage: Storage::Volume, ..service(1) }, &[(Step::Release(migrates, None), 0)]);
     assert_eq!(health_restarts(&comparison), 1);
     assert!(comparison.roster_timeline.complete_since.is_some());
 }
@@ -155,4 +158,60 @@ fn an_apply_does_not_wait_for_monitor_after_the_last_replica_has_passed_a_freque
     let exit = comparison.roster.client.as_ref().unwrap().exit.unwrap();
     assert!(exit.is_success);
     assert_eq!(Some(exit.time), comparison.roster_timeline.complete_since);
+}
+
+/// The seconds from the last step until all replicas work.
+fn repair_time(setup: Setup, steps: &[(Step, u64)]) -> u64 {
+    let comparison = play(setup, steps);
+    assert_eq!(comparison.steps.len(), steps.len(), "every step has had an effect");
+    comparison.roster_timeline.repaired_since() - comparison.steps[steps.len() - 1].1
+}
+
+#[test]
+fn replicas_that_fail_most_probes_or_answer_late_are_restarted() {
+    for fault in [Fault::Intermittent(1), Fault::Intermittent(2), Fault::Slow(4)] {
+        assert!(repair_time(service(3), &[(Step::Fail(fault, 3), 0)]) <= 30, "{fault:?}");
+    }
+}
+
+#[test]
+fn an_earlier_failure_does_not_delay_a_health_restart() {
+    for fault in [Fault::Errors, Fault::Slow(4)] {
+        let fails = (Step::Fail(fault, 3), 0);
+        assert!(repair_time(service(3), &[(Step::Crash(3), 4), fails]) <= 30, "{fault:?}");
+        let setup = Setup { has_long_window: true, ..service(3) };
+        assert!(repair_time(setup, &[(Step::Fail(Fault::Errors, 3), 55), fails]) <= 30, "{fault:?}");
+    }
+}
+
+#[test]
+fn an_unwritten_volume_or_a_long_monitor_does_not_delay_a_health_restart() {
+    let program = Program { start: 20, ..Program::default() };
+    let slow = Setup { program, ..service(6) };
+    for setup in [Setup { storage: Storage::Unwritten, ..slow }, Setup { has_long_monitor: true, ..slow }] {
+        assert!(repair_time(setup, &[(Step::Fail(Fault::Errors, 6), 0)]) <= 40, "{setup:?}");
+    }
+}
+
+#[test]
+fn only_a_database_gets_a_long_start_after_a_health_restart() {
+    let steps = [(Step::SpoilNextStart, 0), (Step::Fail(Fault::Errors, 1), 0)];
+    assert!(repair_time(Setup { storage: Storage::Volume, ..service(1) }, &steps) <= 60);
+    assert!(repair_time(Setup { storage: Storage::Database, ..service(1) }, &steps) >= 300);
+}
+
+#[test]
+fn a_hang_is_noticed_without_the_pauses_of_the_default_interval() {
+    let setup = Setup { has_short_probes: false, ..service(1) };
+    // Up to one interval, three timeouts and the stop. The two further pauses would take 60 s.
+    assert!(repair_time(setup, &[(Step::Fail(Fault::Hangs, 1), 0)]) <= 140);
+}
+
+#[test]
+fn a_short_overload_restarts_nothing() {
+    for (replicas, keeps_connections) in [(1, false), (1, true), (3, false), (3, true)] {
+        let setup = Setup { keeps_connections, ..service(replicas) };
+        let comparison = play(setup, &[(Step::Overload(Overload::Queues(20), 100), 0)]);
+        assert_eq!(health_restarts(&comparison), 0, "{setup:?}");
+    }
 }

@@ -2,13 +2,16 @@
 //!
 //! All times are seconds.
 
+use roster_model::cause::Cause;
+
 use super::{
     super::{
         hosts::Container,
-        programs::{Absence, App, Fault, Ports, Program, SIDE_PORT_AGE, STOP_GRACE_PERIOD},
+        programs::{Absence, App, Overload, Ports, Program, SIDE_PORT_AGE, STOP_GRACE_PERIOD},
     },
     Comparison,
-    histories::{Probe, Step},
+    histories::{Probe, Step, Storage},
+    repairs::LONG_START,
 };
 
 /// How long new connections wait for an only replica.
@@ -19,15 +22,11 @@ const BRIEF_FAILURE: u64 = 15;
 const PEER_START: u64 = 30;
 /// An agent knows all ports of a container once it has been up for this long.
 const PORT_OBSERVATION: u64 = 5;
-const MAX_BACKOFF: u64 = 60;
-const OVERLOAD_GRACE: u64 = 15;
-const RECOVERY_TIMEOUT: u64 = 180;
-const OVERLOAD_TIMEOUT: u64 = 1800;
-const LONG_START: u64 = 300;
+pub(super) const MAX_BACKOFF: u64 = 60;
 
 impl Comparison {
     #[track_caller]
-    fn require(&self, holds: bool, rule: &str) {
+    pub(super) fn require(&self, holds: bool, rule: &str) {
         if !holds {
             eprintln!("Roster: {:?}\nplain: {:?}\nsteps: {:?}", self.roster_timeline, self.plain_timeline, self.steps);
             eprintln!("apply: {:?}", self.roster.client.as_ref().map(|client| client.exit));
@@ -35,11 +34,11 @@ impl Comparison {
         self.roster.checker().require(holds, rule, &self.web);
     }
 
-    fn containers(&self) -> impl DoubleEndedIterator<Item = &Container> {
+    pub(super) fn containers(&self) -> impl DoubleEndedIterator<Item = &Container> {
         self.roster.hosts.containers.iter().filter(|run| run.service == self.web)
     }
 
-    fn has_step(&self, is_meant: impl Fn(&Step) -> bool) -> bool {
+    pub(super) fn has_step(&self, is_meant: impl Fn(&Step) -> bool) -> bool {
         self.steps.iter().any(|(step, _)| is_meant(step))
     }
 
@@ -52,12 +51,12 @@ impl Comparison {
         [self.setup.program].into_iter().chain(releases)
     }
 
-    fn longest_start(&self) -> u64 {
+    pub(super) fn longest_start(&self) -> u64 {
         self.programs().map(|program| program.start + program.migration + program.lease).max().unwrap()
     }
 
     /// The index and the time of the last apply that has changed the file.
-    fn last_change(&self) -> Option<(usize, u64)> {
+    pub(super) fn last_change(&self) -> Option<(usize, u64)> {
         let is_change = |step: &Step| match step {
             Step::Release(..) => true,
             Step::MistypeProbe => self.setup.probe != Probe::None,
@@ -68,26 +67,42 @@ impl Comparison {
     }
 
     /// When the last step has ended.
-    fn calm_since(&self) -> u64 {
+    pub(super) fn calm_since(&self) -> u64 {
         let end = |(step, time): &(Step, u64)| match step {
+            // The last probe to fail may begin while the queue is not empty yet.
+            Step::Overload(Overload::Queues(queue), seconds) => time + seconds + queue + self.setup.probe_times().1,
             Step::Outage(seconds) | Step::Overload(_, seconds) => time + seconds,
             _ => *time,
         };
-        self.steps.iter().map(end).max().unwrap().max(self.roster.hosts.environment.last_spoiled_start)
+        self.steps.iter().map(end).max().unwrap_or(0).max(self.roster.hosts.environment.last_spoiled_start)
     }
 
     /// Where the plain orchestrator serves again, so does Roster, at most a stated time later.
     pub(super) fn check_recovery(&mut self) {
         let plain = self.plain_timeline.serving_since().max(self.calm_since());
-        let is_excused = self.has_mistake_reached_all_data() || self.keeps_invisible_mistake();
-        if plain > self.roster.now() - super::AFTER / 2 || is_excused {
+        if plain > self.roster.now() - super::AFTER / 2 || self.may_stay_down() {
             return;
         }
-        let deadline = plain + self.allowed_delay();
+        let deadline = self.promised_repair(plain) + self.update_delay();
         if self.roster_timeline.serving_since() == u64::MAX {
             self.run(deadline.saturating_sub(self.roster.now()));
         }
         self.require(self.roster_timeline.serving_since() <= deadline, "it serves again soon after the plain one");
+    }
+
+    /// Roster is without service for no longer than the plain orchestrator, apart from the delay that each step allows.
+    pub(super) fn check_total_downtime(&self) {
+        let plain = self.plain_timeline.serving_since().max(self.calm_since());
+        if plain > self.roster.now() - super::AFTER / 2 || self.may_stay_down() {
+            return;
+        }
+        let delay = self.promised_delay() + self.update_delay();
+        let allowed = self.plain_timeline.downtime() + self.excepted_time() + self.steps.len() as u64 * delay;
+        self.require(self.roster_timeline.downtime() <= allowed, "its total downtime is close to the plain one's");
+    }
+
+    fn may_stay_down(&self) -> bool {
+        self.has_mistake_reached_all_data() || self.keeps_invisible_mistake()
     }
 
     /// Data: the earlier version does not run on what a mistaken one may have migrated. Both orchestrators give crashed
@@ -103,7 +118,7 @@ impl Comparison {
         };
         let replicas = self.roster.hosts.replicas(&self.web);
         let stopped = replicas.values().filter(|runs| !has_crashed(runs)).count();
-        self.setup.has_volume && !is_correct && replicas.len() > 1 && stopped <= 1
+        self.setup.storage != Storage::None && !is_correct && replicas.len() > 1 && stopped <= 1
     }
 
     /// Availability after a mistake: a failed update leaves the version before it. Without a probe, nothing shows that
@@ -116,74 +131,36 @@ impl Comparison {
             && (is_broken || self.looks_like_a_mistake(index))
     }
 
-    fn allowed_delay(&self) -> u64 {
-        let (interval, timeout) = self.setup.probe_times();
-        // The two may probe at different moments, and one replica is restarted before the others.
-        let restart = STOP_GRACE_PERIOD + self.longest_start() + 10;
-        let mut delay = interval + timeout + restart;
-        let has_fault = |fault| self.has_step(|step| matches!(step, Step::Fail(injected, _) if *injected == fault));
-        // Availability under overload: if the first restart does not help, the others wait for twice its usual time.
-        if has_fault(Fault::HoldsLock) || self.steps.len() > 1 {
-            delay += 2 * restart;
-        }
-        // Availability under overload: after a replica has recovered without a restart, the others get longer too.
-        if self.steps.len() > 1 {
-            delay += OVERLOAD_GRACE;
-        }
-        // Availability under overload: a probe gets longer, which tells a hang from a queue.
-        if has_fault(Fault::Hangs) {
-            delay += timeout + (9 * timeout).min(30);
-        }
-        // Availability under overload: restarting replicas that respond late, or whose last restart has not helped,
-        // takes capacity away.
-        let keeps_failing =
-            self.containers().any(|run| run.unhealthy_at.is_some() && run.answered_at.is_some() && !run.has_run_well());
-        if has_fault(Fault::Slow) || keeps_failing && self.setup.replicas > 1 {
-            delay += 2 * RECOVERY_TIMEOUT;
-        }
-        // Availability under overload: a replica that was late again right after its restart still serves.
-        let is_late_again = |run: &Container| run.process.fault == Some(Fault::Slow) && !run.has_run_well();
-        if self.setup.replicas > 1 && self.containers().any(is_late_again) {
-            delay += OVERLOAD_TIMEOUT;
-        }
-        // Data: the members of a database restart one at a time.
-        if self.setup.has_volume && self.setup.replicas > 1 {
-            delay += u64::from(self.setup.replicas) * RECOVERY_TIMEOUT;
-        }
-        // Data: a start that may be a recovery or a migration is not interrupted.
-        if self.containers().any(|run| run.answered_at.is_none() && run.process.age > 3 * interval) {
-            delay += self.start_allowance();
-        }
+    /// How much later than a restart an update may restore the service.
+    fn update_delay(&self) -> u64 {
         // Without a probe, each replica that opens its port early gets requests before it can answer them. Roster takes
         // longer for an update, because it waits for each stop, and monitors the first replica.
         if self.setup.probe == Probe::None && self.programs().skip(1).any(|program| program.ports == Ports::AtOnce) {
-            delay += u64::from(self.setup.replicas) * STOP_GRACE_PERIOD;
+            return self.update_time();
         }
-        // Both back off, but their attempts fall at different moments.
-        if self.containers().filter(|run| run.process.exit_code.is_some()).count() > 1 {
-            delay += MAX_BACKOFF;
-        }
-        delay
+        0
     }
 
-    /// How long Roster may wait for a container that does not come up.
-    fn start_allowance(&self) -> u64 {
-        let (interval, timeout) = self.setup.probe_times();
-        let may_migrate = self.setup.has_volume || self.last_change().is_some();
-        let first = if may_migrate { LONG_START } else { 3 * (interval + timeout) + 2 * self.longest_start() };
-        // Availability of a slow program: each interrupted start doubles the next allowance.
-        let is_interrupted = |run: &&Container| run.answered_at.is_none() && run.unhealthy_at.is_some();
-        first << self.containers().filter(is_interrupted).count().min(6)
+    /// How long it takes to replace one replica after the other. The first is monitored, and so is each that has to
+    /// retry until its lease expires.
+    fn update_time(&self) -> u64 {
+        let monitor = self.roster.file["web"].update.monitor.as_secs();
+        let lease = self.setup.program.lease;
+        let retry = if lease > 0 { lease + monitor } else { 0 };
+        monitor + u64::from(self.setup.replicas) * (STOP_GRACE_PERIOD + self.longest_start() + retry)
     }
 
-    /// Where the plain orchestrator completes an update within a minute, so does Roster.
+    /// Where the plain orchestrator completes an update within a minute, so does Roster, in the time that it needs to
+    /// stop and start each replica.
     pub(super) fn check_completion(&self) {
         let Some((index, applied)) = self.last_change() else { return };
-        let has_replicas = !self.plain.services[&self.web].replicas.is_empty();
-        if has_replicas && self.plain_timeline.complete_since.is_some_and(|time| time <= applied + 60) {
-            let is_complete = self.roster_timeline.complete_since.is_some();
-            self.require(is_complete || self.looks_like_a_mistake(index), "it completes what the plain one does");
+        let Some(plain) = self.plain_timeline.complete_since.filter(|time| *time <= applied + 60) else { return };
+        if self.plain.services[&self.web].replicas.is_empty() || self.looks_like_a_mistake(index) {
+            return;
         }
+        let deadline = self.promised_repair(plain) + self.update_time();
+        let is_complete = self.roster_timeline.complete_since.is_some_and(|time| time <= deadline);
+        self.require(is_complete, "it completes what the plain one does");
     }
 
     /// Availability after a mistake: Roster stops a correct update that it cannot tell from a wrong one in time.
@@ -215,9 +192,11 @@ impl Comparison {
                 !peer.has_healthcheck && peer.program.start > if is_awaited { PEER_START } else { BRIEF_FAILURE }
             });
         // The history has broken the new version.
-        let is_broken = self.has_step(|step| {
-            matches!(step, Step::Fail(..) | Step::SpoilNextStart)
-                || self.setup.rolls_back && matches!(step, Step::Crash(_) | Step::Overload(..))
+        let monitor = self.roster.file["web"].update.monitor.as_secs();
+        let is_broken = self.containers().any(|run| {
+            let was_disturbed = run.unhealthy_at.is_some() || matches!(run.exit, Some((_, Cause::Signaled { .. })));
+            let is_on_trial = self.setup.rolls_back || !run.has_lasted(monitor);
+            !is_earlier(&run) && (run.process.fault.is_some() || was_disturbed && is_on_trial)
         });
         fails_for_long || seems_started && is_late || has_silent_peer || is_broken
     }
@@ -267,7 +246,7 @@ impl Comparison {
         let (step, _) = self.steps[index];
         let exits = matches!(step, Step::Release(Program { app: App::ExitsAtOnce | App::NeverStarts, .. }, _));
         // Data: the earlier version does not run on what another program may have migrated.
-        let can_go_back = exits && !self.setup.has_volume || matches!(step, Step::MistypeProbe);
+        let can_go_back = exits && self.setup.storage == Storage::None || matches!(step, Step::MistypeProbe);
         if !can_go_back {
             return;
         }
@@ -289,7 +268,8 @@ impl Comparison {
         let detection = match step {
             // Data: after a kill or a crash, the start may be a recovery.
             Step::MistypeProbe
-                if self.setup.has_volume && (first.lease > 0 || self.containers().any(Container::was_killed)) =>
+                if self.setup.storage != Storage::None
+                    && (first.lease > 0 || self.containers().any(Container::was_killed)) =>
             {
                 LONG_START + interval.max(30)
             }
@@ -303,15 +283,5 @@ impl Comparison {
         let limit = applied + detection + side_port + 2 * (STOP_GRACE_PERIOD + first.lease) + 4 * first.start;
         let exit = self.roster.client.as_ref().unwrap().exit.unwrap();
         self.require(!exit.is_success && exit.time <= limit, "apply reports a mistake when it is known");
-    }
-
-    /// Restarts do not turn an overload into an outage.
-    pub(super) fn check_overload(&self) {
-        let [(Step::Overload(..), began)] = self.steps[..] else { return };
-        // Readiness probes take all replicas out of load balancing, as their file asks.
-        // Availability after a lock: a restart that waits for a lease misses its deadline, and the others follow.
-        if self.setup.replicas > 1 && self.setup.probe != Probe::Readiness && self.setup.program.lease == 0 {
-            self.require(self.roster_timeline.serving_since() <= began, "an overload causes no outage");
-        }
     }
 }

@@ -1,6 +1,6 @@
 //! Draws a service from parts, and what happens to it.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use proptest::{
     collection::vec,
@@ -14,7 +14,8 @@ use roster_model::spec::{
 };
 
 use super::super::programs::{
-    Absence, App, Fault, METRICS_PORT, MISTYPED_PROBE, Overload, PORT, PROBE_WITH_TIMEOUT, Ports, Program,
+    Absence, App, DATABASE_PORT, Fault, METRICS_PORT, MISTYPED_PROBE, Overload, PORT, PROBE_WITH_TIMEOUT, Ports,
+    Program,
 };
 use crate::world::{connection, service_id};
 
@@ -32,12 +33,28 @@ pub(super) struct Setup {
     pub(super) probe: Probe,
     /// Probes have an interval of 5 s and a timeout of 2 s, instead of the defaults.
     pub(super) has_short_probes: bool,
-    /// Each replica has its own.
-    pub(super) has_volume: bool,
+    pub(super) storage: Storage,
+    /// The file sets `monitor` to two minutes.
+    pub(super) has_long_monitor: bool,
+    /// The file sets the restart policy's `window` to two minutes.
+    pub(super) has_long_window: bool,
+    /// Clients send their requests over open connections.
+    pub(super) keeps_connections: bool,
     pub(super) rolls_back: bool,
     /// It scales between 0 and `replicas`.
     pub(super) has_autoscaler: bool,
     pub(super) program: Program,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Storage {
+    None,
+    /// Each replica has an anonymous volume, and never writes to it.
+    Unwritten,
+    /// Each replica has a named volume.
+    Volume,
+    /// The same, and the service exposes a database's port.
+    Database,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,23 +94,67 @@ pub(super) enum Step {
 }
 
 pub(super) fn history() -> impl Strategy<Value = History> {
-    (setup(), subsequence(Vec::from_iter(0..KINDS), 1..=3)).prop_flat_map(|(setup, kinds)| {
-        let all = steps(setup);
-        let chosen = Union::new(kinds.into_iter().map(|kind| all[kind].clone()));
-        vec((chosen, select(&[0, 3, 20, 90, 400][..])), 1..5).prop_map(move |steps| History { setup, steps })
+    prop_oneof![3 => any_history(), 2 => health_history()]
+}
+
+fn any_history() -> impl Strategy<Value = History> {
+    let probes =
+        &[Probe::None, Probe::Healthcheck, Probe::Healthcheck, Probe::HealthcheckWithTimeout, Probe::Readiness];
+    (setup(probes), subsequence(Vec::from_iter(0..KINDS), 1..=3)).prop_flat_map(|(setup, kinds)| {
+        vec(step_among(setup, &kinds), 1..5).prop_map(move |steps| History { setup, steps })
     })
 }
 
-fn setup() -> impl Strategy<Value = Setup> {
-    let probes = [Probe::None, Probe::Healthcheck, Probe::Healthcheck, Probe::HealthcheckWithTimeout, Probe::Readiness];
-    let rare = || prop::bool::weighted(0.2);
-    let parts = (select(&[1, 1, 2, 3, 6][..]), select(probes.to_vec()), any::<bool>(), rare(), rare(), rare());
-    (parts, working_program(), select(&[0, 0, 0, 10][..])).prop_map(|(parts, program, lease)| {
-        let (replicas, probe, has_short_probes, has_volume, rolls_back, has_autoscaler) = parts;
-        let program = Program { migration: 0, lease, ..program };
-        let has_autoscaler = has_autoscaler && !has_volume;
-        Setup { replicas, probe, has_short_probes, has_volume, rolls_back, has_autoscaler, program }
+/// A service with a healthcheck gets at least one fault that only a restart repairs.
+fn health_history() -> impl Strategy<Value = History> {
+    let probes = &[Probe::Healthcheck, Probe::Healthcheck, Probe::HealthcheckWithTimeout];
+    (setup(probes), subsequence(Vec::from_iter(FAULT_KINDS), 1..=2)).prop_flat_map(|(setup, kinds)| {
+        let others = || vec(step_among(setup, &kinds), 0..2);
+        (others(), step_among(setup, &[HEALTH_FAULT]), others())
+            .prop_map(move |(before, fault, after)| History { setup, steps: [before, vec![fault], after].concat() })
     })
+}
+
+/// A step of one of these kinds, and the seconds after it.
+fn step_among(setup: Setup, kinds: &[usize]) -> impl Strategy<Value = (Step, u64)> + use<> {
+    let all = steps(setup);
+    (Union::new(kinds.iter().map(|kind| all[*kind].clone())), select(&PAUSES[..]))
+}
+
+fn rarely() -> impl Strategy<Value = bool> {
+    prop::bool::weighted(0.2)
+}
+
+prop_compose! {
+    fn setup(probes: &'static [Probe])(
+        replicas in select(&[1, 1, 2, 3, 3, 6][..]),
+        probe in select(probes),
+        has_short_probes in prop::bool::weighted(0.6),
+        storage in prop_oneof![
+            3 => Just(Storage::None),
+            2 => select(&[Storage::Unwritten, Storage::Volume, Storage::Database][..]),
+        ],
+        has_long_monitor in rarely(),
+        has_long_window in rarely(),
+        keeps_connections in rarely(),
+        rolls_back in rarely(),
+        has_autoscaler in rarely(),
+        program in working_program(),
+        lease in select(&[0, 0, 0, 10][..]),
+    ) -> Setup {
+        Setup {
+            replicas,
+            probe,
+            has_short_probes,
+            storage,
+            has_long_monitor,
+            has_long_window,
+            keeps_connections,
+            rolls_back,
+            has_autoscaler: has_autoscaler && storage == Storage::None,
+            program: Program { migration: 0, lease, ..program },
+        }
+    }
 }
 
 fn working_program() -> impl Strategy<Value = Program> {
@@ -126,6 +187,11 @@ fn peer() -> impl Strategy<Value = Peer> {
 }
 
 const KINDS: usize = 10;
+/// The kinds of steps that change no file.
+const FAULT_KINDS: Range<usize> = 4..9;
+const HEALTH_FAULT: usize = 4;
+const PAUSES: [u64; 6] = [0, 3, 20, 50, 90, 400];
+const TWO_MINUTES: Duration = Duration::from_secs(120);
 
 fn steps(setup: Setup) -> [BoxedStrategy<Step>; KINDS] {
     let first = setup.program;
@@ -139,8 +205,12 @@ fn steps(setup: Setup) -> [BoxedStrategy<Step>; KINDS] {
     let mistakes = [App::NeverStarts, App::ExitsAtOnce, App::NeverHealthy, App::NeverListens, App::WrongPort];
     let mistake = select(mistakes.to_vec()).prop_map(move |app| Program { app, ..first });
     let count = || select(&[1, 2, 6][..]);
-    let fault = select(&[Fault::Hangs, Fault::Errors, Fault::Slow, Fault::HoldsLock][..]);
-    let overload = select(&[Overload::Queues, Overload::Refuses][..]);
+    let fault = prop_oneof![
+        4 => select(&[Fault::Hangs, Fault::Errors, Fault::Errors, Fault::HoldsLock, Fault::FailsUnderLoad][..]),
+        1 => select(&[4, 40][..]).prop_map(Fault::Slow),
+        1 => select(&[1, 2][..]).prop_map(Fault::Intermittent),
+    ];
+    let overload = select(&[Overload::Queues(3), Overload::Queues(20), Overload::Refuses][..]);
     [
         program.clone().prop_map(|program| Step::Release(program, None)).boxed(),
         (program, peer()).prop_map(|(program, peer)| Step::Release(program, Some(peer))).boxed(),
@@ -148,9 +218,11 @@ fn steps(setup: Setup) -> [BoxedStrategy<Step>; KINDS] {
         select(&[Step::MistypeProbe, Step::ApplyAgain][..]).boxed(),
         (fault, count()).prop_map(|(fault, count)| Step::Fail(fault, count)).boxed(),
         count().prop_map(Step::Crash).boxed(),
-        select(&[3, 20, 100][..]).prop_map(Step::Outage).boxed(),
+        select(&[3, 20, 40, 100][..]).prop_map(Step::Outage).boxed(),
         Just(Step::SpoilNextStart).boxed(),
-        (overload, select(&[30, 150][..])).prop_map(|(overload, seconds)| Step::Overload(overload, seconds)).boxed(),
+        (overload, select(&[30, 150, 400][..]))
+            .prop_map(|(overload, seconds)| Step::Overload(overload, seconds))
+            .boxed(),
         select(vec![0, 0, setup.replicas]).prop_map(Step::Demand).boxed(),
     ]
 }
@@ -158,6 +230,11 @@ fn steps(setup: Setup) -> [BoxedStrategy<Step>; KINDS] {
 impl Setup {
     pub(super) fn has_healthcheck(&self) -> bool {
         matches!(self.probe, Probe::Healthcheck | Probe::HealthcheckWithTimeout)
+    }
+
+    /// Whether the replicas have separate written data.
+    pub(super) fn has_volume(&self) -> bool {
+        matches!(self.storage, Storage::Volume | Storage::Database)
     }
 
     /// The interval and the timeout of its healthcheck, in seconds.
@@ -181,9 +258,17 @@ impl Setup {
             Probe::Healthcheck | Probe::HealthcheckWithTimeout => spec.task.healthcheck = Some(probe),
             Probe::Readiness => spec.task.readiness = Some(probe),
         }
-        if self.has_volume {
-            spec.task.mounts = vec![Mount::volume(Some("web-{{.Task.Slot}}".parse().unwrap()), "/data".into())];
+        if self.storage != Storage::None {
+            let name = self.has_volume().then(|| "web-{{.Task.Slot}}".parse().unwrap());
+            spec.task.mounts = vec![Mount::volume(name, "/data".into())];
         }
+        if self.storage == Storage::Database {
+            spec.expose.insert(DATABASE_PORT);
+        }
+        if self.has_long_monitor {
+            spec.update.monitor = TWO_MINUTES;
+        }
+        spec.restart.window = self.has_long_window.then_some(TWO_MINUTES);
         if self.rolls_back {
             spec.update.failure_action = FailureAction::Rollback;
         }
