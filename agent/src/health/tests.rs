@@ -33,7 +33,7 @@ async fn probed_every(
     };
     let (changes, received) = mpsc::channel(4);
     let target = ProbeTarget { task: task.clone(), started, is_adopted };
-    let expectations = Expectations { ports, has_own_sockets: true, expects_port: false, can_wait_for_leader: true };
+    let expectations = Expectations { ports, has_own_sockets: true, expects_port: false, can_wait_for_leader: false };
     let monitor = Monitor::new(check, expectations, StartAllowance::default(), Health::Starting);
     tokio::spawn(watch(runtime.clone(), target, monitor, Arc::default(), changes, Arc::default()));
     (runtime, task, received)

@@ -4,7 +4,7 @@ use nix::sys::signal::Signal;
 use roster_tests::{
     clients::{self, ExternalClients},
     drive::{Output, Rctl},
-    lab::{Daemon, cluster::TestCluster, is_alive},
+    lab::{Daemon, cluster::TestCluster},
     wait,
 };
 use serde_json::{Value, json};
@@ -170,31 +170,5 @@ fn a_server_keeps_serving_if_it_daemonizes_or_changes_its_mode() {
         apply(&cluster, &file("sleep 1; exec serve", "global"), "--timeout=60s", 0);
     });
     assert_eq!(get(&cluster, 8080, "/").unwrap(), "web.h1");
-    cluster.down();
-}
-
-#[test]
-#[ignore = "needs root"]
-fn replicas_that_are_all_slow_keep_serving_and_recover_without_a_restart() {
-    let cluster = TestCluster::up(1, 1);
-    let healthcheck =
-        json!({"test": "test ! -e /data/slow || sleep 3", "interval": "200ms", "timeout": "2s", "retries": 1});
-    let web = json!({"ports": ["8080:8080"], "volumes": ["data:/data:ro"], "healthcheck": healthcheck, "deploy": {"replicas": 3}});
-    apply(&cluster, &shop(json!({"web": web, "db": {"volumes": ["data:/data"]}})), "--timeout=60s", 0);
-    let replicas = || cluster.json(&["ps", "web", "-o", "json"]);
-    let until_all = |health: &str| {
-        wait::until(health, || {
-            let tasks = replicas();
-            if tasks.iter().all(|task| task["health"] == health) { Ok(()) } else { Err(tasks) }
-        })
-    };
-    let before = pids(&replicas());
-    cluster.ok(&["exec", "db", "touch", "/data/slow"]);
-    until_all("unhealthy");
-    wait::until("an answer from an unhealthy replica", || get(&cluster, 8080, "/"));
-    cluster.ok(&["exec", "db", "rm", "/data/slow"]);
-    until_all("healthy");
-    assert!(before.iter().filter(|pid| is_alive(**pid)).count() >= 2, "only the first looks as if it hangs");
-    cluster.ok(&["rm", "--volumes", "shop"]);
     cluster.down();
 }

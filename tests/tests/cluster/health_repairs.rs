@@ -1,6 +1,6 @@
 //! Unhealthy services are repaired, and versions that fail only for a while converge.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, thread};
 
 use roster_tests::{
     drive::Rctl,
@@ -83,8 +83,10 @@ fn until_why_says(cluster: &TestCluster, text: &str) {
 
 #[track_caller]
 fn until_restarted_once(cluster: &TestCluster, count: usize) {
-    cluster.until_tasks("every replica to be replaced", count, |task| {
-        task["health"] == "healthy" && task["restarts"] == 1
+    wait::until("every replica to be replaced", || {
+        let tasks = replicas(cluster);
+        let replaced = tasks.iter().filter(|task| task["health"] == "healthy" && task["restarts"] == 1).count();
+        if replaced == count { Ok(()) } else { Err(tasks) }
     });
 }
 
@@ -154,6 +156,45 @@ fn replicas_that_fail_three_probes_in_four_are_restarted() {
         cluster.ok(&["exec", replica, "touch", "/tmp/probes"]);
     }
     until_restarted_once(&cluster, 2);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn replicas_that_are_late_without_traffic_are_restarted() {
+    let cluster = TestCluster::up(1, 1);
+    let healthcheck = json!({"test": "test ! -e /tmp/late || sleep 3", "interval": "1s", "timeout": "2s"});
+    let web = json!({"ports": ["8080:8080"], "healthcheck": healthcheck, "deploy": {"replicas": 3}});
+    apply(&cluster, &shop(json!({"web": web})), TIMEOUT, 0);
+    for replica in ["web.1", "web.2", "web.3"] {
+        cluster.ok(&["exec", replica, "touch", "/tmp/late"]);
+    }
+    until_restarted_once(&cluster, 3);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn replicas_that_fail_only_under_load_recover_without_a_restart() {
+    let cluster = TestCluster::up(1, 1);
+    // A request takes 2 s, and the probe fails while one is in progress.
+    let script = r"#!/bin/sh\ntouch /tmp/busy.$$$$; sleep 2; rm /tmp/busy.$$$$; echo; echo done\n";
+    let web = json!({
+        "command": format!("printf '{script}' > /www/cgi-bin/work; chmod +x /www/cgi-bin/work; exec serve"),
+        "healthcheck": {"test": "! ls /tmp/busy.*", "interval": "1s"},
+        "ports": ["8080:8080"], "deploy": {"replicas": 2},
+    });
+    apply(&cluster, &shop(json!({"web": web})), TIMEOUT, 0);
+    let before = pids(&replicas(&cluster));
+    thread::scope(|scope| {
+        let client = || (0..8).filter(|_| get(&cluster, 8080, "/cgi-bin/work").is_ok()).count();
+        let clients = [(); 8].map(|()| scope.spawn(client));
+        assert!(clients.into_iter().all(|client| client.join().unwrap() > 0));
+    });
+    cluster.until_tasks("both replicas to be healthy", 2, |task| task["health"] == "healthy");
+    let events = cluster.rctl(&["events", "web"]);
+    assert!(events.stdout.contains("is unhealthy"), "{events:?}");
+    assert!(before.into_iter().all(is_alive), "{events:?}");
     cluster.down();
 }
 

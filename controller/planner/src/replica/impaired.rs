@@ -15,7 +15,7 @@
 //! had the time of one start.
 //!
 //! If all replicas are `Untested`, the last one keeps the traffic. It is tested once another has passed, and is
-//! restarted with the others if they all fail.
+//! restarted too if one fails first.
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
@@ -76,7 +76,7 @@ pub(crate) fn decide(state: &ClusterState, service: &Service, clock: &Clock) -> 
     let mut has_failed_test = false;
     for (index, task) in undecided.iter().copied().enumerate() {
         let is_last = waiting.is_empty() && index + 1 == undecided.len();
-        let shares_failure = is_last && has_failed_test && has_served_during_tests(task) && !health.is_any_up;
+        let shares_failure = has_failed_test && has_served_during_tests(task) && !health.is_any_up;
         if shares_failure || health.delay(task, is_last, 0).is_some_and(|delay| delay.left.is_zero()) {
             health.is_stopping = true;
             has_failed_test |= task.status.impairment == Some(Impairment::Broken);
@@ -155,6 +155,11 @@ impl<'a> ServiceHealth<'a> {
         }
         if task.status.impairment != Some(Impairment::Untested) {
             return true;
+        }
+        // During another replica's restart, a task's test must not be postponed, unless it has passed one before.
+        let is_restarting = self.is_stopping || self.since_unfinished_restart.is_some();
+        if is_restarting && self.clock.since_first_unhealthy(task) <= self.clock.since_transition(task) {
+            return false;
         }
         // While all others are being tested, the last one serves. A task on its own is tested while connections wait. So
         // is one with its own data, which needs its own result for its turn.

@@ -79,7 +79,7 @@ impl Case {
     fn measure_update(&mut self) -> Result<(Outcome, Timing)> {
         (self.update.edit)(&mut self.stack);
         let client = self.keeps_port().then(|| start_client(self.stack.id, Vec::new()));
-        let exit = self.stack.apply(self.system, &mut self.transcript)?;
+        let exit = self.stack.apply_and_confirm(self.system, &mut self.transcript)?;
         let (outcome, text) = self.judge(exit)?;
         let timing = Timing { availability: client.map(Client::finish), apply: exit };
         eprintln!("bench: {}: {} with {}: {timing}; {text}", self.system.name(), self.update.name, self.replicas);

@@ -39,6 +39,15 @@ impl Stack {
         self.apply_with(system, "", transcript)
     }
 
+    /// Like [`Self::apply`], for a user who confirms what rctl asks about, such as an empty volume for a database.
+    pub(in crate::orchestrators) fn apply_and_confirm(&self, system: System, transcript: &mut String) -> Result<Exit> {
+        let exit = self.apply(system, transcript)?;
+        if exit.code == Some(1) && transcript.contains("--yes") {
+            return self.apply_with(system, "--yes", transcript);
+        }
+        Ok(exit)
+    }
+
     fn apply_with(&self, system: System, rctl_options: &str, transcript: &mut String) -> Result<Exit> {
         let name = self.name();
         fs::create_dir_all(format!("{name}/src"))?;

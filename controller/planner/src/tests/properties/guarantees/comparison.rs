@@ -119,6 +119,7 @@ fn play(History { setup, steps }: &History) -> Comparison {
         comparison.run(if index + 1 == steps.len() { AFTER } else { *seconds });
         comparison.check_exit_code();
     }
+    comparison.await_spoiled_starts();
     comparison.check_start_allowances();
     comparison.check_repair();
     comparison.check_recovery();

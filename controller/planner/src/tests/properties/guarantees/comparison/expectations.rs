@@ -7,7 +7,7 @@ use roster_model::cause::Cause;
 use super::{
     super::{
         hosts::Container,
-        programs::{Absence, App, Overload, Ports, Program, SIDE_PORT_AGE, STOP_GRACE_PERIOD},
+        programs::{Absence, App, Fault, Overload, Ports, Program, SIDE_PORT_AGE, STOP_GRACE_PERIOD},
     },
     Comparison,
     histories::{Probe, Step, Storage},
@@ -138,16 +138,20 @@ impl Comparison {
         if self.setup.probe == Probe::None && self.programs().skip(1).any(|program| program.ports == Ports::AtOnce) {
             return self.update_time();
         }
-        0
+        // An update that has failed is retried after the start of a service that it may need.
+        let peer_start = |(step, _): &(Step, u64)| match step {
+            Step::Release(_, Some(peer)) => peer.program.start,
+            _ => 0,
+        };
+        self.steps.iter().map(peer_start).max().unwrap_or(0)
     }
 
-    /// How long it takes to replace one replica after the other. The first is monitored, and so is each that has to
-    /// retry until its lease expires.
+    /// How long it takes to stop, start and monitor one replica after the other. A start that waits for a lease may
+    /// need as long again for its backoff.
     fn update_time(&self) -> u64 {
         let monitor = self.roster.file["web"].update.monitor.as_secs();
-        let lease = self.setup.program.lease;
-        let retry = if lease > 0 { lease + monitor } else { 0 };
-        monitor + u64::from(self.setup.replicas) * (STOP_GRACE_PERIOD + self.longest_start() + retry)
+        let replacement = STOP_GRACE_PERIOD + self.longest_start() + self.setup.program.lease + monitor;
+        u64::from(self.setup.replicas) * replacement
     }
 
     /// Where the plain orchestrator completes an update within a minute, so does Roster, in the time that it needs to
@@ -175,8 +179,10 @@ impl Comparison {
         let obstacle = program.lease.max(outage);
         let fails_for_long = obstacle > 0 && obstacle + earlier_start > BRIEF_FAILURE;
         // It is late on its port or for its probe, although it listens where the earlier version did not.
-        let was_replaced_at_once =
-            |run: &Container| run.started <= applied && run.answered_at.is_some() && !run.has_lasted(PORT_OBSERVATION);
+        let was_replaced_at_once = |run: &Container| {
+            let end = run.stop.as_ref().map_or(run.process.age, |(_, age)| *age);
+            run.started <= applied && run.answered_at.is_some_and(|age| end < age + PORT_OBSERVATION)
+        };
         let has_new_port =
             earlier.iter().any(|earlier| earlier.ports != program.ports) || self.containers().any(was_replaced_at_once);
         let seems_started = program.ports == Ports::AtOnce || has_new_port && program.ports != Ports::WhenReady;
@@ -194,7 +200,8 @@ impl Comparison {
         // The history has broken the new version.
         let monitor = self.roster.file["web"].update.monitor.as_secs();
         let is_broken = self.containers().any(|run| {
-            let was_disturbed = run.unhealthy_at.is_some() || matches!(run.exit, Some((_, Cause::Signaled { .. })));
+            let was_disturbed =
+                run.agent.checks.healthy_for.is_some() || matches!(run.exit, Some((_, Cause::Signaled { .. })));
             let is_on_trial = self.setup.rolls_back || !run.has_lasted(monitor);
             !is_earlier(&run) && (run.process.fault.is_some() || was_disturbed && is_on_trial)
         });
@@ -230,7 +237,10 @@ impl Comparison {
         let has_peer = self.has_step(|step| matches!(step, Step::Release(_, Some(_))));
         let needs_others = self.programs().any(|program| program.dependency.is_some());
         let has_no_load = self.steps.iter().any(|(step, at)| matches!(step, Step::Demand(0)) && *at <= time);
+        // A replica with such a fault can pass its probes, and get traffic again.
+        let is_hidden = |step: &Step| matches!(step, Step::Fail(Fault::FailsUnderLoad | Fault::Intermittent(_), _));
         !has_probe && self.programs().any(answers_errors)
+            || self.has_step(is_hidden)
             || needs_others && (has_peer || self.has_step(|step| matches!(step, Step::Outage(_))))
             || has_no_load
     }

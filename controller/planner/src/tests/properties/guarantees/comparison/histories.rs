@@ -94,7 +94,7 @@ pub(super) enum Step {
 }
 
 pub(super) fn history() -> impl Strategy<Value = History> {
-    prop_oneof![3 => any_history(), 2 => health_history()]
+    prop_oneof![4 => any_history(), 2 => health_history(), 1 => repeated_errors()]
 }
 
 fn any_history() -> impl Strategy<Value = History> {
@@ -113,6 +113,13 @@ fn health_history() -> impl Strategy<Value = History> {
         (others(), step_among(setup, &[HEALTH_FAULT]), others())
             .prop_map(move |(before, fault, after)| History { setup, steps: [before, vec![fault], after].concat() })
     })
+}
+
+/// All replicas answer errors, and do so again soon after their restart.
+fn repeated_errors() -> impl Strategy<Value = History> {
+    let errors = Step::Fail(Fault::Errors, 6);
+    (setup(&[Probe::Healthcheck]), 18..130_u64)
+        .prop_map(move |(setup, pause)| History { setup, steps: vec![(errors, pause), (errors, 0)] })
 }
 
 /// A step of one of these kinds, and the seconds after it.
@@ -136,7 +143,7 @@ prop_compose! {
         ],
         has_long_monitor in rarely(),
         has_long_window in rarely(),
-        keeps_connections in rarely(),
+        keeps_connections in prop::bool::weighted(0.3),
         rolls_back in rarely(),
         has_autoscaler in rarely(),
         program in working_program(),

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use roster_model::task::Health;
+use roster_model::{cause::StopReason, task::Health};
 
 use super::{
     super::{
@@ -25,6 +25,7 @@ const RESTART_INTERVAL: u64 = 120;
 pub(super) const LONG_START: u64 = 300;
 /// A start that is known to be short gets this long, and twice the time of the last one.
 const SHORT_START: u64 = 30;
+const MAX_EXTENSIONS: usize = 4;
 
 impl Comparison {
     /// How much later than in the plain orchestrator a repair may end, if no start is interrupted.
@@ -34,7 +35,10 @@ impl Comparison {
         // Exception 1: replicas with separate written data take turns.
         if self.setup.has_volume() {
             let stop = self.containers().map(|run| run.process.stop_time()).max().unwrap_or(0);
-            delay += u64::from(self.setup.replicas - 1) * (stop + start);
+            // A turn is as long as the replica's last start, which may have waited for a dependency.
+            let restarted = self.containers().filter(|run| run.unhealthy_at.is_some());
+            let last_start = restarted.filter_map(|run| run.answered_at).fold(start, u64::max);
+            delay += u64::from(self.setup.replicas - 1) * (stop + last_start);
         }
         // A program that exits is no health fault. Both back off, but their attempts fall at different moments.
         if self.containers().filter(|run| run.process.exit_code.is_some()).count() > 1 {
@@ -120,6 +124,18 @@ impl Comparison {
         self.require(is_repaired, "all replicas work soon after the plain one's");
     }
 
+    /// Lets the history go on until no spoiled start is running, because each doubles the time of the next.
+    pub(super) fn await_spoiled_starts(&mut self) {
+        let is_spoiled =
+            |run: &Container| run.exit.is_none() && run.answered_at.is_none() && run.process.fault.is_some();
+        for _ in 0..MAX_EXTENSIONS {
+            if !self.containers().any(is_spoiled) {
+                return;
+            }
+            self.run(AFTER);
+        }
+    }
+
     /// A container that never becomes healthy is restarted when its start has had its time.
     pub(super) fn check_start_allowances(&self) {
         if !self.setup.has_healthcheck() {
@@ -185,8 +201,9 @@ impl Comparison {
     }
 }
 
+/// Whether the container never came up, and was stopped as unhealthy or so that the earlier version could run.
 fn is_interrupted_start(run: &Container) -> bool {
-    run.answered_at.is_none() && run.unhealthy_at.is_some()
+    run.answered_at.is_none() && (run.unhealthy_at.is_some() || matches!(run.stop, Some((StopReason::Restarted, _))))
 }
 
 /// How much later than in the plain orchestrator all replicas have worked again after health faults.
