@@ -5,18 +5,14 @@
 //! loaded too.
 //!
 //! The old format has its manifest at the end, so all files are first hashed and spooled to disk, and then interpreted
-//! using the manifest. Roster's own archives begin with it, so their layers are unpacked as they arrive (`streaming`).
-//!
-//! Guarantees: memory is bounded, no name from the archive is used on disk, a blob must match the digest in its name,
-//! and a truncated stream is rejected even if all its images are complete.
-
-mod streaming;
+//! using the manifest. Guarantees: memory is bounded, no name from the archive is used on disk, a blob must match the
+//! digest in its name, and a truncated stream is rejected even if all its images are complete.
 
 use std::{
     collections::{BTreeMap, btree_map},
     fs::File,
     io::{self, Read},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -30,7 +26,6 @@ use roster_model::image::ImageConfig;
 use serde::Deserialize;
 use tar::EntryType;
 
-use self::streaming::Streaming;
 use super::{
     compression::decompress,
     digest::{Digest, Hashing},
@@ -62,8 +57,7 @@ pub(super) fn load(
     input: impl Read,
 ) -> Result<Vec<Imported>, ImageError> {
     let mut import = Import::begin(store, origin)?;
-    let limits = import.store().limits.clone();
-    let spool = Spool::fill(&mut import, input, &limits)?;
+    let spool = Spool::fill(import.staging(), input, &import.store().limits.clone())?;
     let has = |name: &str| spool.files.contains_key(name);
     let has_layout = has("index.json") && has("oci-layout");
     if !has_layout && !has("manifest.json") {
@@ -71,6 +65,7 @@ pub(super) fn load(
              `rctl image import` creates an image from a tar of files";
         return Err(ImageError::bad(PLACE, what));
     }
+    let limits = import.store().limits.clone();
     let listed = if has("manifest.json") { DockerImage::read_all(&spool, &limits)? } else { Vec::new() };
     let (indexed, has_skipped) =
         if has_layout { IndexedImage::read_all(&spool, &listed, nodes, &limits)? } else { (Vec::new(), false) };
@@ -99,7 +94,7 @@ struct Spooled {
 }
 
 impl Spool {
-    fn fill(import: &mut Import, input: impl Read, limits: &Limits) -> Result<Self, ImageError> {
+    fn fill(dir: &Path, input: impl Read, limits: &Limits) -> Result<Self, ImageError> {
         let failed = |error| ImageError::reading(PLACE, error);
         let mut budget = limits.archive_bytes;
         let plain = decompress(input, PLACE).map_err(failed)?;
@@ -107,20 +102,13 @@ impl Spool {
         let mut tar = TarReader::new(plain, Trailer::Required, limits.tar(limits.archive_entries));
         let mut spool = Self { files: BTreeMap::new(), links: BTreeMap::new(), document_bytes: limits.document_bytes };
         let mut sparse_bytes = 0_u64;
-        let mut streaming = Streaming::default();
         let unreadable = |error| ImageError::tar(PLACE, error);
         while let Some(entry) = tar.next_entry().map_err(unreadable)? {
             let Some(name) = archive_name(&entry, limits)? else { continue };
-            if streaming.has_taken(&name) {
-                return Err(twice(&name));
-            }
             match entry.kind {
                 EntryType::Directory => {}
                 EntryType::Regular | EntryType::Continuous => {
-                    if entry.sparse.is_none() && streaming.take_layer(import, &spool, &name, tar.content())? {
-                        continue;
-                    }
-                    let path = import.staging().join(format!("file-{}", spool.files.len()));
+                    let path = dir.join(format!("file-{}", spool.files.len()));
                     // Holes count too, because they are hashed.
                     sparse_bytes = sparse_bytes.saturating_add(entry.sparse.as_ref().map_or(0, |sparse| sparse.size));
                     if sparse_bytes > limits.archive_bytes {

@@ -332,10 +332,6 @@ impl Pending {
         (self.layers.len(), self.diff_ids.len())
     }
 
-    pub(super) fn is_next_layer_repeated(&self) -> bool {
-        self.diff_ids[self.layers.len() + 1..].contains(&self.next_diff())
-    }
-
     fn next_diff(&self) -> Digest {
         self.diff_ids[self.layers.len()]
     }

@@ -1,19 +1,14 @@
 //! Tests of committing containers to images, and of loading the result.
 
-use std::{
-    io::{self, Write},
-    path::PathBuf,
-};
+use std::{io, path::PathBuf};
 
-use roster_archive::image::ImageArchive;
 use roster_proto::wire::{self, image_change::Change};
-use serde_json::json;
 
 use super::{
     Fixture,
     build::{ImageSource, docker_archive},
 };
-use crate::{Digest, ErrorKind, Image, ImageError, Staged, Wanted, limits::Limits, platform::host_architecture};
+use crate::{ErrorKind, Image, ImageError, Staged, Wanted, limits::Limits};
 
 /// A layer of one file.
 fn layer(text: &str) -> Vec<u8> {
@@ -96,45 +91,6 @@ async fn a_commit_archive_omits_the_base_layers() {
         // A container's image is found by its layers, even if the name now refers to another image.
         let layers: Vec<PathBuf> = made.layers.iter().rev().cloned().collect();
         assert_eq!(fixture.store.under("hello", &layers).await.unwrap().id, made.id);
-    }
-}
-
-/// An archive with its manifest first, of an image with these layers.
-fn archive_of(layers: &[(&str, &[u8])], files: &[(&str, &[u8])]) -> Vec<u8> {
-    let diff_ids = Vec::from_iter(layers.iter().map(|(_, layer)| Digest::of(layer).to_string()));
-    let rootfs = json!({"type": "layers", "diff_ids": diff_ids});
-    let config = json!({"architecture": host_architecture(), "os": "linux", "rootfs": rootfs}).to_string();
-    let names = Vec::from_iter(layers.iter().map(|(name, _)| *name));
-    let mut bytes = Vec::new();
-    let mut archive = ImageArchive::begin(&mut bytes, &[], ("config.json", config.as_bytes()), &names).unwrap();
-    for (name, content) in files {
-        archive.add(name, content.len() as u64, |to| to.write_all(content)).unwrap();
-    }
-    archive.finish().unwrap();
-    bytes
-}
-
-#[tokio::test]
-#[ignore = "needs root"]
-async fn layers_after_the_manifest_load_in_any_order_and_are_verified() {
-    let (one, two) = (layer("one"), layer("two"));
-    let (a, b) = (("a", &one[..]), ("b", &two[..]));
-    for (layers, files) in [(&[a, b][..], [a, b]), (&[a, b], [b, a]), (&[a, b, a], [a, b])] {
-        let fixture = Fixture::new();
-        let image = fixture.store.load(&archive_of(layers, &files)[..]).await.unwrap().remove(0);
-        let written = image.layers.iter().map(|layer| std::fs::read_to_string(layer.join("written")).unwrap());
-        assert_eq!(Vec::from_iter(written), ["one", "two", "one"][..layers.len()]);
-    }
-    let fixture = Fixture::new();
-    let whole = archive_of(&[a], &[a]);
-    for (archive, words) in [
-        (&archive_of(&[a], &[a, a])[..], "a is in it twice"),
-        (&archive_of(&[a], &[("a", &two)]), "the content of a"),
-        (&whole[..whole.len() - 1024], "the archive"),
-        (&whole[..whole.len() - 2048], "ends too early"),
-    ] {
-        let error = fixture.refuses(archive).await.describe();
-        assert!(error.contains(words), "{error}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Builds and commits do not repeat their work for large data. The tests count the agent's bytes.
+//! Builds do not repeat their work for large data. The tests count the agent's bytes.
 
 use std::{fs, path::Path};
 
@@ -43,20 +43,6 @@ fn a_step_finds_its_cache_entry_without_reading_large_files_and_sees_their_edits
     large.set_modified(modified).unwrap();
     build("2");
     assert_eq!(cluster.ok(&["run", "--rm", "--entrypoint=head", "app", "-c3", "/large"]), "bbb");
-    cluster.down();
-}
-
-#[test]
-#[ignore = "needs root"]
-fn a_committed_layer_is_unpacked_as_it_arrives() {
-    let cluster = Cluster::start();
-    let script = format!("yes | head -c {LARGE} > /large");
-    cluster.ok(&["run", "--name=writer", "--entrypoint=sh", "roster-hello", "-c", &script]);
-    let written = count_bytes(&cluster, "wchar", || _ = cluster.ok(&["commit", "writer", "app"]));
-    // The agent spools the layer, sends it to the controller, and unpacks it.
-    assert!(written < 3 * LARGE + LARGE / 2, "{written}");
-    assert_eq!(cluster.ok(&["run", "--rm", "--entrypoint=wc", "app", "-c", "/large"]), format!("{LARGE} /large\n"));
-    cluster.ok(&["rm", "writer"]);
     cluster.down();
 }
 
