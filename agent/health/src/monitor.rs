@@ -197,6 +197,8 @@ impl Monitor {
             self.test = None;
         }
         let has_time_left = self.state.health() == Health::Unhealthy && !is_final;
+        // The probes of an overload test do not count, because some may have passed between its failures.
+        let failures = if self.test.is_some() { self.check.retries } else { self.state.failures() };
         let change = Change {
             health: self.state.health(),
             is_final,
@@ -206,7 +208,7 @@ impl Monitor {
             since: self.since,
             age,
             passed,
-            failures: self.state.failures(),
+            failures,
             output: self.state.output().to_owned(),
         };
         if self.last_change.as_ref().is_some_and(|last| last.has_same_result(&change)) {

@@ -177,8 +177,8 @@ fn replicas_that_are_late_without_traffic_are_restarted() {
 #[ignore = "needs root"]
 fn replicas_that_fail_only_under_load_recover_without_a_restart() {
     let cluster = TestCluster::up(1, 1);
-    // A request takes 2 s, and the probe fails while one is in progress.
-    let script = r"#!/bin/sh\ntouch /tmp/busy.$$$$; sleep 2; rm /tmp/busy.$$$$; echo; echo done\n";
+    // A request takes 0.5 s, and the probe fails while one is in progress.
+    let script = r"#!/bin/sh\ntouch /tmp/busy.$$$$; sleep 0.5; rm /tmp/busy.$$$$; echo; echo done\n";
     let web = json!({
         "command": format!("printf '{script}' > /www/cgi-bin/work; chmod +x /www/cgi-bin/work; exec serve"),
         "healthcheck": {"test": "! ls /tmp/busy.*", "interval": "1s"},
@@ -187,7 +187,7 @@ fn replicas_that_fail_only_under_load_recover_without_a_restart() {
     apply(&cluster, &shop(json!({"web": web})), TIMEOUT, 0);
     let before = pids(&replicas(&cluster));
     thread::scope(|scope| {
-        let client = || (0..8).filter(|_| get(&cluster, 8080, "/cgi-bin/work").is_ok()).count();
+        let client = || (0..30).filter(|_| get(&cluster, 8080, "/cgi-bin/work").is_ok()).count();
         let clients = [(); 8].map(|()| scope.spawn(client));
         assert!(clients.into_iter().all(|client| client.join().unwrap() > 0));
     });
