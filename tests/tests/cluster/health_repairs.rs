@@ -178,7 +178,7 @@ fn replicas_that_are_late_without_traffic_are_restarted() {
 fn replicas_that_fail_only_under_load_recover_without_a_restart() {
     let cluster = TestCluster::up(1, 1);
     // A request takes 0.5 s, and the probe fails while one is in progress.
-    let script = r"#!/bin/sh\ntouch /tmp/busy.$$$$; sleep 0.5; rm /tmp/busy.$$$$; echo; echo done\n";
+    let script = r#"#!/bin/sh\ntouch /tmp/busy.$$$$; sleep 0.5; rm /tmp/busy.$$$$; echo "Server: test\r\n\r\ndone"\n"#;
     let web = json!({
         "command": format!("printf '{script}' > /www/cgi-bin/work; chmod +x /www/cgi-bin/work; exec serve"),
         "healthcheck": {"test": "! ls /tmp/busy.*", "interval": "1s"},
