@@ -115,7 +115,7 @@ async fn wait<R: Runtime>(
 
 fn delays_stop(connection: &InboundConnection, waited: Duration) -> bool {
     let InboundConnection { awaits_response, has_responded, is_sending, request_age, .. } = *connection;
-    // A WebSocket does not end by itself, and the stop signal lets the server close it. Only its handshake is a request.
+    // A WebSocket has no last response, and the stop signal lets the server close it. Only its handshake is a request.
     if connection.is_websocket && has_responded {
         return false;
     }
