@@ -527,7 +527,7 @@ pub struct Waiting {
     pub timeout: Option<Duration>,
 
     /// How long a replica without a healthcheck must run to count as up, unless an automatic rollback is still
-    /// possible [default: its service's update_config.monitor, 5s]
+    /// possible [default: its service's update_config.monitor, 5s; no wait if it listens and its version has been stable]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub settle: Option<Duration>,
     /// A failure that keeps repeating ends the default wait, even without a terminal.

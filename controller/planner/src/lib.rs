@@ -70,7 +70,7 @@ pub use self::{
     },
     locality::placement::eligible_nodes,
     policy::{revert::Revert, volume_group::VolumeGroup},
-    replica::{desired_slots::current_slots, record::task_condition, restart::runs_once},
+    replica::{desired_slots::current_slots, record::task_condition, restart::runs_once, stability::must_be_watched},
     scheduler::{container::node_for, unreserved},
     status::{
         assessment::never_up,

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | Which replicas should exist? | [`desired_slots`] |
 //! | Does a replica work now, and has it worked before? | [`condition`], [`history`], [`record`] |
+//! | Must a new replica last for the monitor period? | [`stability`] |
 //! | Is a terminated task restarted, and when? | [`restart`] |
 //! | Is an unhealthy task restarted, and when? | [`impaired`] |
 //! | Is a task on an unreachable node replaced? | [`lost`], [`brake`] |
@@ -29,5 +30,6 @@ pub(crate) mod record;
 pub(crate) mod replacement;
 pub(crate) mod restart;
 pub(crate) mod spec_version;
+pub(crate) mod stability;
 pub(crate) mod update;
 pub(crate) mod verdict;

@@ -4,3 +4,4 @@ mod properties;
 mod scenario;
 mod scenarios;
 mod simulation;
+mod stability;

@@ -84,6 +84,12 @@ pub(super) fn uptime(task: &Task, clock: &Clock) -> Option<Duration> {
     if task.status.has_come_up() { Some(clock.since_transition(task)) } else { clock.up_for(task) }
 }
 
+/// Whether the task has come up, and has been or was up for the period. A task keeps its predecessor until it is up.
+pub(super) fn has_lasted(task: &Task, period: Duration, clock: &Clock) -> bool {
+    let has_failed_to_start = matches!(task.status.health, Health::Starting | Health::Unhealthy);
+    task.predecessor.is_none() && !has_failed_to_start && uptime(task, clock) >= Some(period)
+}
+
 /// If the task is part of a crash loop, how long it must be up to end that: twice as long as the crashed tasks were.
 pub(super) fn recovery_time(state: &ClusterState, service: &Service, task: &Task, clock: &Clock) -> Option<Duration> {
     if task.total_restarts() == 0 {

@@ -32,6 +32,7 @@ use super::{
     desired_slots::DesiredSlots,
     partner,
     record::{Replica, Success, TaskRecord},
+    stability,
 };
 use crate::{clock::Clock, wait::Wait};
 
@@ -103,6 +104,8 @@ pub(crate) struct Update {
     pub(crate) skipped: BTreeSet<Slot>,
     /// A replica has been up with the latest version for the monitor period.
     pub(crate) has_lasted: bool,
+    /// See [`stability::has_been_stable`]. Determined only while a replica is within its monitor period.
+    pub(super) has_been_stable: bool,
     /// The desired replicas that have had a task, in order.
     pub(crate) replicas: Vec<Replica>,
 }
@@ -113,7 +116,10 @@ impl Update {
         let replicas = Replica::all(state, service, &desired.slots(), clock);
         let mut updated = state.tasks_of(&service.id).filter(|task| task.spec_version == service.spec_version);
         let lacks_replicas = replicas.len() < desired.count() as usize;
+        let is_new = |record: &TaskRecord| record.condition.is_up() && !record.monitor_left(service).is_zero();
+        let has_new_replica = replicas.iter().any(|replica| is_new(&replica.serving) || is_new(&replica.newest));
         let mut update = Self {
+            has_been_stable: has_new_replica && stability::has_been_stable(state, service, clock),
             phase: if lacks_replicas { UpdatePhase::Advancing } else { UpdatePhase::Complete },
             verdict: Verdict::Continue,
             changes_in: None,
@@ -171,6 +177,11 @@ impl Update {
         }
     }
 
+    /// Whether the task counts as working before its monitor period has ended, because its spec has been stable.
+    pub(crate) fn trusts(&self, record: &TaskRecord) -> bool {
+        self.has_been_stable && stability::shows_that_it_works(record)
+    }
+
     /// In how many replicas the latest version works, or once did.
     pub(crate) fn working_replicas(&self, service: &Service) -> usize {
         let newest = self.replicas.iter().map(|replica| &replica.newest);
@@ -190,7 +201,7 @@ impl Update {
             ReplicaCondition::Monitored { left } if service.rollout.is_on_trial() => left,
             condition if !condition.is_up() => return Err(Wait::Up(Arc::clone(task))),
             // Once one replica has been up for the monitor period, the later ones need only be up.
-            _ if self.has_lasted => Duration::ZERO,
+            _ if self.has_lasted || self.trusts(record) => Duration::ZERO,
             // The first replica must last for the monitor period even if its probe has passed, so that a program that
             // crashes after a moment affects only one batch.
             _ => record.monitor_left(service),

@@ -107,6 +107,7 @@ fn stable_in(service: &Service, update: &Update, record: &TaskRecord) -> Duratio
     // A new version may pass a probe and then crash, which would end a service that has worked.
     let is_unproven = service.rollout.is_provisional() || record.task.past.can_fall_back && !update.has_lasted;
     match record.condition {
+        _ if update.trusts(record) => Duration::ZERO,
         ReplicaCondition::Monitored { .. } | ReplicaCondition::Recovering { .. } => remaining,
         ReplicaCondition::Stable if is_unproven || !has_frequent_probe(service) => remaining,
         _ => Duration::ZERO,

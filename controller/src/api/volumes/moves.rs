@@ -6,7 +6,7 @@ use roster_controller_core::state::{
     ClusterState, CopyReason, MoveOptions, MovePhase, MoveStep, VolumeCopy, VolumeMove,
     command::{Command, CommandError, Entry, Outcome},
 };
-use roster_controller_planner::{Clock, Revert, VolumeGroup, task_condition};
+use roster_controller_planner::{Clock, Revert, VolumeGroup, must_be_watched, task_condition};
 use roster_model::{
     assignment::VolumeIdentity,
     cause::StopReason,
@@ -324,8 +324,7 @@ pub(super) fn view(api: &Api, state: &ClusterState, moved: &VolumeMove) -> wire:
     };
     let clock = api.cluster.clock(state);
     let is_settling = |(service, slot): &(ServiceId, Slot)| {
-        let condition = state.current_task(service, slot).and_then(|task| task_condition(state, task, &clock));
-        matches!(condition, Some(TaskCondition::Monitored | TaskCondition::Recovering))
+        state.current_task(service, slot).is_some_and(|task| must_be_watched(state, task, &clock))
     };
     let not_up =
         |(service, slot): &(ServiceId, Slot)| Some((replica(service, slot), why_not_up(state, service, slot, &clock)?));
