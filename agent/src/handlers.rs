@@ -376,6 +376,10 @@ impl Handlers for HostHandlers {
         Ok(self.reported(&images))
     }
 
+    fn stored_layers(&self) -> BTreeSet<String> {
+        self.images.chain_ids()
+    }
+
     fn lost_by_removal(&self, reference: &str, needed: BTreeSet<String>) -> Result<BTreeSet<String>, Failure> {
         Ok(self.images.lost_by_removal(reference, needed)?)
     }

@@ -448,6 +448,10 @@ impl Control for Api {
         Ok(Response::new(wire::LoadImageResponse { images: loaded.images, problems: loaded.problems }))
     }
 
+    async fn find_layers(&self, request: Request<wire::FindLayersRequest>) -> Reply<wire::FindLayersResponse> {
+        Ok(Response::new(images::layers::find(&self.cluster.read(), &self.broker, request.into_inner()).await?))
+    }
+
     async fn import_image(
         &self,
         request: Request<Streaming<wire::LoadImageRequest>>,

@@ -123,6 +123,7 @@ const METHODS: &[Method] = &[
     row("Control/Incidents", Kind::Overview, Viewers, "see failures"),
     row("Control/Logs", Kind::Agents, Viewers, "read logs"),
     row("Control/LoadImage", Kind::Agents, Operators, "load images"),
+    row("Control/FindLayers", Kind::Agents, Operators, "load images"),
     row("Control/ImportImage", Kind::Agents, Operators, "load images"),
     row("Control/PullImage", Kind::Agents, Operators, "pull images"),
     row("Control/ResolveImages", Kind::Agents, Operators, "plan a stack"),

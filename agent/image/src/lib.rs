@@ -266,6 +266,11 @@ impl ImageStore {
         Ok(images)
     }
 
+    /// The ChainIDs of all images' layers.
+    pub fn chain_ids(&self) -> BTreeSet<String> {
+        self.store.layers().iter().map(ToString::to_string).collect()
+    }
+
     /// Removes a name. The image is deleted with its last tag, along with the layers that no other image uses. An id
     /// removes all names of its image. If the image's id is in `in_use`, returns [`ImageError::InUse`] instead of
     /// deleting it, and changes nothing.

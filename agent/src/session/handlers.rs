@@ -199,6 +199,9 @@ pub trait Handlers: Send + Sync + 'static {
 
     fn images(&self) -> impl Future<Output = Result<Vec<ImageInfo>, Failure>> + Send;
 
+    /// The ChainIDs of all images' layers.
+    fn stored_layers(&self) -> BTreeSet<String>;
+
     /// The references in `needed` that this node has now but would lose through [`Self::remove`].
     fn lost_by_removal(&self, reference: &str, needed: BTreeSet<String>) -> Result<BTreeSet<String>, Failure>;
 

@@ -205,6 +205,13 @@ async fn produce<S: Handlers>(
         }
         request::Request::ImagePush(push) => return produce_push(services, push, answer).await,
         request::Request::ImageList(_) => services.images().await?,
+        request::Request::LayerQuery(query) => {
+            let stored = services.stored_layers();
+            let found = query.layers.into_iter().filter(|layer| stored.contains(layer));
+            let images = found.map(|reference| wire::ImageSeen { reference, ..Default::default() }).collect();
+            _ = answer.send(part(answer_part::Part::ImagesSeen(wire::ImagesSeen { images }))).await;
+            return Ok(());
+        }
         request::Request::ImageRemoveCheck(check) => {
             let seen = check_removal(services, wanted, check)?;
             _ = answer.send(part(answer_part::Part::ImagesSeen(seen))).await;

@@ -558,6 +558,10 @@ impl Handlers for MemoryServices {
         Ok(self.images.lock().expect("no panic under this lock").clone())
     }
 
+    fn stored_layers(&self) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
+
     fn lost_by_removal(&self, reference: &str, needed: BTreeSet<String>) -> Result<BTreeSet<String>, Failure> {
         Ok(needed.into_iter().filter(|image| image == reference).collect())
     }

@@ -6,6 +6,7 @@ pub(super) mod creators;
 pub(crate) mod declarations;
 pub(super) mod gc;
 mod import;
+pub(super) mod layers;
 pub(super) mod remove;
 pub(super) mod resolve;
 pub(crate) mod share;
@@ -151,7 +152,7 @@ pub(super) async fn load(
     };
     let mut nodes = nodes(state, &header.nodes)?;
     if reach == Reach::OnDemand {
-        nodes = share::keepers(state);
+        nodes = if header.holders.is_empty() { share::keepers(state) } else { self::nodes(state, &header.holders)? };
     }
     if header.import.is_some() {
         nodes = import::importers(state, nodes)?;

@@ -12,7 +12,7 @@ const PIECE: usize = 64 * 1024;
 
 fn header(nodes: &[&str]) -> wire::LoadImageRequest {
     let nodes = nodes.iter().map(ToString::to_string).collect();
-    let header = wire::LoadImageHeader { nodes, on_demand: false, import: None };
+    let header = wire::LoadImageHeader { nodes, ..Default::default() };
     wire::LoadImageRequest { part: Some(load_image_request::Part::Header(header)) }
 }
 

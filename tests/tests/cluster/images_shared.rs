@@ -69,6 +69,38 @@ fn an_image_on_one_node_is_enough() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_load_does_not_read_the_layers_that_the_nodes_have() {
+    let cluster = TestCluster::up(2, 1);
+    let directory = tempfile::tempdir().expect("a directory");
+    fs::write(directory.path().join("Dockerfile"), format!("FROM {IMAGE}\nRUN echo new > /new\n")).unwrap();
+    cluster.ok(&["build", "-t", "top:1", &directory.path().to_string_lossy()]);
+    let archive = directory.path().join("top.tar").to_string_lossy().into_owned();
+    cluster.ok(&["image", "save", "top:1", "-o", &archive]);
+    cluster.ok(&["image", "rm", "top:1"]);
+
+    // Only a node that receives the lower layer can notice this damage.
+    let mut bytes = fs::read(&archive).unwrap();
+    let text = b"serves on port";
+    let position = bytes.windows(text.len()).position(|window| window == text).unwrap();
+    bytes[position] = b'X';
+    fs::write(&archive, bytes).unwrap();
+    cluster.ok(&["image", "load", &archive]);
+    assert_eq!(holders(&cluster, "top:1").into_values().flatten().collect::<Vec<_>>(), ["h1", "h2"]);
+    for node in ["h1", "h2"] {
+        let output = cluster.ok(&["run", "--rm", "--node", node, "top:1", "cat", "/new", "/bin/serve"]);
+        assert!(output.starts_with("new\n") && output.contains("serves on port"), "{output}");
+    }
+
+    cluster.ok(&["image", "rm", "top:1", IMAGE]);
+    cluster.ok(&["image", "prune"]);
+    let refused = cluster.rctl(&["image", "load", &archive]);
+    assert_eq!(refused.code, 1, "{refused:?}");
+    assert!(holders(&cluster, "top:1").is_empty());
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_loaded_tag_is_pinned_until_an_apply_or_a_restart() {
     let cluster = TestCluster::up(1, 1);
     let directory = tempfile::tempdir().expect("a directory");

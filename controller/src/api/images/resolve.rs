@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// Timeout for the nodes to list their images, which they do from memory.
-const NODE_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const NODE_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a registry lookup. The apply waits for it.
 pub(super) const REGISTRY_TIMEOUT: Duration = Duration::from_secs(4);
 /// The same if there is no good fallback. For example, nodes cannot pull a private image later: they keep no logins.

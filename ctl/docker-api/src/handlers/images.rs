@@ -252,7 +252,7 @@ pub(crate) async fn load(mut request: Request) -> Result<Response> {
 async fn upload(request: &mut Request, import: Option<wire::ImportImage>) -> Result<Vec<wire::ImageInfo>> {
     let is_import = import.is_some();
     let message = |part| wire::LoadImageRequest { part: Some(part) };
-    let header = message(Part::Header(wire::LoadImageHeader { nodes: Vec::new(), on_demand: true, import }));
+    let header = message(Part::Header(wire::LoadImageHeader { on_demand: true, import, ..Default::default() }));
     // If the client disconnects, the nodes refuse the truncated archive.
     let data = request
         .take_body()?

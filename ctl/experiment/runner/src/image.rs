@@ -75,7 +75,7 @@ async fn upload(client: &mut Client, path: &Path, nodes: &[String]) -> Result<St
     if !lacking.is_empty() {
         let archive =
             archive(&name, &program).map_err(|error| Error::io("cannot build the generator's image", error))?;
-        let header = wire::LoadImageHeader { nodes: lacking, on_demand: false, import: None };
+        let header = wire::LoadImageHeader { nodes: lacking, ..Default::default() };
         image_archive::load(client, header, archive).await?;
     }
     Ok(name)

@@ -55,10 +55,20 @@ impl Image {
         let Some(patch) = patch.map_err(|error| self.cannot_pack(error))? else { return Ok(false) };
         let archive = self.create_archive(&format!("{PATCH_PREFIX}{}", base.trim_start_matches("sha256:")), &patch)?;
         let header = wire::LoadImageHeader { nodes, ..Default::default() };
-        // A node may have lost the base meanwhile. The upload of the whole image reports any other cause.
-        let Ok(problems) = image_archive::load(&mut client, header, archive).await else { return Ok(false) };
-        warn_of(&problems);
-        Ok(true)
+        // A node may have lost the base meanwhile.
+        match image_archive::load(&mut client, header, archive).await {
+            Ok(problems) => {
+                warn_of(&problems);
+                Ok(true)
+            }
+            Err(error) => {
+                warn_of(&[format!(
+                    "all of {} is sent, because its edits were refused: {error}",
+                    self.source.display()
+                )]);
+                Ok(false)
+            }
+        }
     }
 
     async fn upload_whole(&self, transport: &Transport) -> Result<(), Error> {

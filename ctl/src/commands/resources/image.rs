@@ -1,23 +1,21 @@
 //! `image load|import|pull|ls|rm`.
 
+mod archive;
 pub(crate) mod library;
-
-use std::path::Path;
+mod load;
 
 use roster_client::{Client, ConnectOptions, all, now};
 use roster_ctl_common::{
     error::{Error, Outcome},
     output::write_out,
-    upload::{open, pieces},
 };
 use roster_model::report::ImageInfo;
-use roster_proto::wire::{self, load_image_request::Part};
+use roster_proto::wire;
 use roster_views::image::ImageView;
 
 use super::commit::changes;
 use crate::{
     cli::{Image, Shape},
-    distribution::report_distribution,
     failures::Failures,
     listing::print_listing,
     registry::for_image,
@@ -38,7 +36,7 @@ pub(crate) async fn run(args: Image, client: &mut Client, options: &ConnectOptio
             }
             library::prune(all, nodes.nodes, options).await?;
         }
-        Image::Load { file, nodes } => load(&file, nodes, None, client).await?,
+        Image::Load { file, nodes } => load::load(&file, nodes, client).await?,
         Image::Import { file, name, change, message, nodes } => {
             let import = wire::ImportImage {
                 name: name.unwrap_or_default(),
@@ -46,7 +44,7 @@ pub(crate) async fn run(args: Image, client: &mut Client, options: &ConnectOptio
                 changes: changes(&change)?,
                 created: now().to_string(),
             };
-            load(&file, nodes, Some(import), client).await?;
+            load::import(&file, nodes, import, client).await?;
         }
         Image::Pull { reference, nodes } => {
             let credentials = for_image(&reference);
@@ -80,32 +78,6 @@ async fn remove(references: Vec<String>, nodes: &[String], client: &mut Client) 
         }
     }
     failures.finish()
-}
-
-/// Uploads an image archive, or with `import` a filesystem archive.
-async fn load(
-    file: &Path,
-    nodes: Vec<String>,
-    import: Option<wire::ImportImage>,
-    client: &mut Client,
-) -> Result<(), Error> {
-    let archive = open(file).await?;
-    let message = |part| wire::LoadImageRequest { part: Some(part) };
-    let is_import = import.is_some();
-    let header = message(Part::Header(wire::LoadImageHeader { nodes, on_demand: true, import }));
-    let (parts, failure) = pieces(archive, header, move |data| message(Part::Data(data)));
-    let answer = match is_import {
-        true => client.import_image(parts).await,
-        false => client.load_image(parts).await,
-    };
-    // A read error matters more than the controller's complaint about the truncated archive.
-    if let Ok(error) = failure.await {
-        return Err(Error::io(format!("cannot read {}", file.display()), error));
-    }
-    let answer = answer?.into_inner();
-    let images: Vec<ImageInfo> = all(answer.images)?;
-    report(if is_import { "imported" } else { "loaded" }, &images)?;
-    report_distribution(&images, &answer.problems, client).await
 }
 
 fn report(done: &str, images: &[ImageInfo]) -> Result<(), Error> {
