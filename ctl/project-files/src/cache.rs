@@ -95,6 +95,21 @@ impl<'a> UploadedImage<'a> {
     }
 }
 
+/// The digests of a build context's large files, by their [stamps](roster_project_files::layer::file_stamp).
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileDigests(pub BTreeMap<String, Vec<u8>>);
+
+impl FileDigests {
+    pub fn read(context: &Path) -> Self {
+        CacheFile::new("digests", context).read()
+    }
+
+    pub fn save(&self, context: &Path) {
+        // Without a writable cache, the next build reads the files again.
+        _ = CacheFile::new("digests", context).write(self);
+    }
+}
+
 /// The versions that the checkout has fetched, with paths relative to the directory's root.
 /// They are kept by [`NodeFiles::identity`], because they hold neither for another cluster nor for replaced data.
 #[derive(Debug, Default, Serialize, Deserialize)]

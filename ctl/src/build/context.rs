@@ -18,7 +18,9 @@ use std::{
 use digest_io::IoWrapper;
 use prost::Message;
 use roster_ctl_common::error::Error;
+use roster_ctl_project_files::cache::FileDigests;
 use roster_dockerfile::Ignore;
+use roster_project_files::layer::file_stamp;
 use roster_proto::wire;
 use sha2::{Digest, Sha256};
 
@@ -27,6 +29,8 @@ use super::input;
 /// Maximum directory nesting.
 const MAX_DEPTH: usize = 200;
 const MAX_IGNORE_BYTES: usize = 1 << 20;
+/// The digest of a smaller file is not worth caching.
+const MIN_CACHED_BYTES: u64 = 64 << 10;
 
 type Take<'a> = &'a mut dyn FnMut(&Path, &Path, &Metadata) -> io::Result<()>;
 
@@ -69,13 +73,17 @@ impl Context {
         Self { directory: directory.to_owned(), ignore: Ignore::default() }
     }
 
-    /// Reads and hashes every file. Blocks.
+    /// Hashes every file, except large ones that have not changed since the last build. Blocks.
     pub(crate) fn list(&self) -> Result<Listing, Error> {
+        let absolute = std::path::absolute(&self.directory).unwrap_or_else(|_| self.directory.clone());
+        let cached = FileDigests::read(&absolute);
+        let mut digests = FileDigests::default();
         let mut files = Vec::new();
         self.each(&mut |path, file, metadata| {
             let link =
                 if metadata.is_symlink() { fs::read_link(file)?.into_os_string().into_vec() } else { Vec::new() };
-            let (size, digest) = if metadata.is_file() { digest(file)? } else { (0, Vec::new()) };
+            let (size, digest) =
+                if metadata.is_file() { find_digest(file, metadata, &cached, &mut digests)? } else { (0, Vec::new()) };
             files.push(wire::ContextFile {
                 path: path.as_os_str().as_bytes().to_vec().into(),
                 mode: metadata.mode(),
@@ -86,6 +94,9 @@ impl Context {
             });
             Ok(())
         })?;
+        if digests != cached {
+            digests.save(&absolute);
+        }
         Ok(Listing { directory: self.directory.clone(), files })
     }
 
@@ -194,6 +205,25 @@ fn whole(is_whole: bool) -> io::Result<()> {
     if is_whole { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }
 
+/// The file's size and digest. Adds the digest to `next`, if a later build may rely on it.
+fn find_digest(
+    path: &Path,
+    metadata: &Metadata,
+    cached: &FileDigests,
+    next: &mut FileDigests,
+) -> io::Result<(u64, Vec<u8>)> {
+    if metadata.len() < MIN_CACHED_BYTES {
+        return digest(path);
+    }
+    let Some(stamp) = file_stamp(metadata) else { return digest(path) };
+    let (size, digest) = match cached.0.get(&stamp) {
+        Some(digest) => (metadata.len(), digest.clone()),
+        None => digest(path)?,
+    };
+    next.0.insert(stamp, digest.clone());
+    Ok((size, digest))
+}
+
 fn digest(path: &Path) -> io::Result<(u64, Vec<u8>)> {
     let mut hasher = IoWrapper(Sha256::new());
     let size = io::copy(&mut File::open(path)?, &mut hasher)?;
@@ -290,6 +320,31 @@ mod tests {
         let context = Context::open(directory.path(), None).unwrap();
         assert_eq!(names(&context), ["keys/", "keys/own/", "keys/own/a.pub"]);
         assert_eq!(context.list().unwrap().files[0].mode & 0o777, 0o700);
+    }
+
+    #[test]
+    fn a_cached_digest_is_used_only_while_no_edit_can_hide_behind_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let size = MIN_CACHED_BYTES as usize;
+        let find = |cached: &FileDigests| {
+            let mut next = FileDigests::default();
+            let (_, digest) = find_digest(file.path(), &fs::metadata(&file).unwrap(), cached, &mut next).unwrap();
+            (digest, next)
+        };
+        fs::write(&file, vec![1; size]).unwrap();
+        let mut cached = (0..500)
+            .find_map(|_| {
+                std::thread::sleep(std::time::Duration::from_millis(20));
+                Some(find(&FileDigests::default()).1).filter(|next| !next.0.is_empty())
+            })
+            .expect("an old file's digest is cached");
+        cached.0.values_mut().for_each(|digest| *digest = b"cached".to_vec());
+        assert_eq!(find(&cached).0, b"cached");
+
+        let modified = fs::metadata(&file).unwrap().modified().unwrap();
+        fs::write(&file, vec![2; size]).unwrap();
+        file.as_file().set_modified(modified).unwrap();
+        assert_eq!(find(&cached).0, Sha256::digest(vec![2; size]).to_vec());
     }
 
     #[test]

@@ -103,22 +103,14 @@ impl Files {
         let mut hash = Sha256::new();
         for (path, metadata) in &self.files {
             hash.update(path.as_os_str().as_bytes());
-            // A directory's times also change with the ignored files in it.
-            let times = if metadata.is_dir() { [0, 0] } else { [metadata.ctime(), metadata.ctime_nsec()] };
-            times.iter().for_each(|time| hash.update(time.to_be_bytes()));
-            hash.update(size(metadata).to_be_bytes());
-            hash.update(metadata.mode().to_be_bytes());
+            add_to_stamp(&mut hash, metadata);
         }
         hex::encode(hash.finalize())
     }
 
     /// Whether a file has changed so recently that another edit could leave [`Self::stamp`] as it is.
     pub fn has_recent_change(&self) -> bool {
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
-        self.files.iter().any(|(_, metadata)| {
-            let changed = Duration::from_secs(metadata.ctime().unsigned_abs());
-            !metadata.is_dir() && now < changed + MAX_TIMESTAMP_STEP
-        })
+        self.files.iter().any(|(_, metadata)| is_recently_changed(metadata))
     }
 
     pub fn list(&self) -> Result<Listing, Error> {
@@ -151,6 +143,31 @@ impl Files {
         }
         Ok(Layer { tar: tar.into_inner()?, listing, size: self.files.iter().map(|(_, metadata)| size(metadata)).sum() })
     }
+}
+
+/// Like [`Files::stamp`] for one file. `None` if it has changed so recently that another edit could keep the stamp.
+pub fn file_stamp(metadata: &Metadata) -> Option<String> {
+    if is_recently_changed(metadata) {
+        return None;
+    }
+    let mut hash = Sha256::new();
+    hash.update(metadata.dev().to_be_bytes());
+    hash.update(metadata.ino().to_be_bytes());
+    add_to_stamp(&mut hash, metadata);
+    Some(hex::encode(hash.finalize()))
+}
+
+fn add_to_stamp(hash: &mut Sha256, metadata: &Metadata) {
+    // A directory's times also change with the ignored files in it.
+    let times = if metadata.is_dir() { [0, 0] } else { [metadata.ctime(), metadata.ctime_nsec()] };
+    times.iter().for_each(|time| hash.update(time.to_be_bytes()));
+    hash.update(size(metadata).to_be_bytes());
+    hash.update(metadata.mode().to_be_bytes());
+}
+
+fn is_recently_changed(metadata: &Metadata) -> bool {
+    let changed = Duration::from_secs(metadata.ctime().unsigned_abs());
+    !metadata.is_dir() && UNIX_EPOCH.elapsed().unwrap_or_default() < changed + MAX_TIMESTAMP_STEP
 }
 
 fn size(metadata: &Metadata) -> u64 {
