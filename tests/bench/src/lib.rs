@@ -20,6 +20,7 @@ pub mod durability;
 pub mod edit;
 pub mod environment;
 pub mod etcd;
+pub mod everyday;
 pub mod failover;
 pub mod generators;
 pub mod images;

@@ -4,8 +4,8 @@ use std::{path::Path, process::ExitCode};
 
 use clap::Parser;
 use roster_bench::{
-    accuracy, churn, cluster_size, clusters, crash_loop, docker_cli, durability, edit, environment, etcd, generators,
-    images, logs,
+    accuracy, churn, cluster_size, clusters, crash_loop, docker_cli, durability, edit, environment, etcd, everyday,
+    generators, images, logs,
     orchestrators::{self, Selection, System, Workload},
     outage, page, ports, probes, proxy, recovery,
     report::{Aim, Row, print},
@@ -18,7 +18,7 @@ use roster_tests::{
     lab::cluster::programs,
 };
 
-const BENCHES: [&str; 51] = [
+const BENCHES: [&str; 52] = [
     "apply",
     "network",
     "scale",
@@ -28,6 +28,7 @@ const BENCHES: [&str; 51] = [
     "health",
     "redeploy",
     "edit",
+    "everyday",
     "restart",
     "healthcheck",
     "overload",
@@ -102,7 +103,7 @@ struct Arguments {
     /// Measure this peer in place of Roster in those benchmarks; with --no-peers, it runs alone
     #[arg(long, value_name = "PEER", value_enum)]
     system: Option<System>,
-    /// Run only this case of `mistakes`, `correct-updates`, `health` or `overload`; can be repeated
+    /// Run only this case of `mistakes`, `correct-updates`, `health`, `overload` or `everyday`; can be repeated
     #[arg(long = "case", value_name = "NAME")]
     cases: Vec<String>,
     /// Run as the observer in a sandbox
@@ -173,6 +174,7 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
                 orchestrators::measure(name, subject, peers, workload, &mut failures)?
             }
             "edit" => with_previous(arguments, edit::measure, rounds(edit::ROUNDS))?,
+            "everyday" => everyday::measure(!arguments.no_peers, workload.cases, rounds(everyday::ROUNDS))?,
             "healthcheck" => on_one_host(healthcheck, rounds(ROUNDS))?,
             "container" => runtimes::measure(!arguments.no_peers, rounds(runtimes::SERIES))?,
             "build" => images::build(dockerd(arguments)?.as_ref(), arguments.rounds.map(usize::from))?,

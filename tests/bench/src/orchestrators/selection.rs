@@ -8,7 +8,7 @@ pub struct Selection<'a>(pub &'a [String]);
 
 impl Selection<'_> {
     /// Fails if a selected name is not among `cases`.
-    pub(super) fn filter<C>(
+    pub(crate) fn filter<C>(
         self,
         cases: impl IntoIterator<Item = C>,
         name_of: impl Fn(&C) -> &'static str,
