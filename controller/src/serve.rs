@@ -42,7 +42,7 @@ const MAX_ENROLMENT: usize = 32 * 1024;
 /// Maximum streams per connection. An agent has one for each log that is followed on its node.
 const MAX_STREAMS: u32 = 8_192;
 /// Flow control window per stream, in bytes: how far a sender may be ahead of a slow reader.
-const STREAM_WINDOW: u32 = 64 * 1024;
+const STREAM_WINDOW: u32 = 512 * 1024;
 /// Flow control window per connection, large enough never to be the limit. Otherwise a few responses with slow readers
 /// would block the agent's session, and its heartbeats, on the same connection.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
@@ -188,6 +188,7 @@ impl Services {
             .max_concurrent_streams(MAX_STREAMS)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_frame_size(roster_tls::MAX_FRAME_BYTES)
             .http2_max_header_list_size(MAX_HEADERS)
             .http2_max_pending_accept_reset_streams(Some(MAX_PENDING_RESETS))
             .http2_keepalive_interval(Some(KEEPALIVE))

@@ -140,6 +140,7 @@ impl Endpoint {
             (Self::Unix(_) | Self::Plain(_), _) => transport::Endpoint::from_shared(self.to_string())
                 .map_err(|error| fail(chain(&error)))?
                 .connect_timeout(CONNECT_TIMEOUT)
+                .max_frame_size(roster_tls::MAX_FRAME_BYTES)
                 .connect()
                 .await
                 .map_err(|error| self.local_failure(&error)),

@@ -15,7 +15,7 @@ use tonic::{Status, Streaming};
 use crate::transport::Transport;
 
 /// Input is sent in pieces of at most this size.
-pub const PIECE: usize = 32 << 10;
+pub const PIECE: usize = 128 << 10;
 
 /// The sending side of a session.
 #[derive(Debug)]

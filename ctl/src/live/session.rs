@@ -28,7 +28,7 @@ use tokio::{
 use tonic::Streaming;
 
 /// Maximum bytes per read from standard input.
-const CHUNK_BYTES: u32 = 32 * 1024;
+const CHUNK_BYTES: u32 = 128 * 1024;
 /// After this many interrupts that the program ignores, rctl exits, which kills an `exec` program.
 const MAX_INTERRUPTS: u32 = 3;
 /// Timeout for the remote side to confirm a detach, and that it received all earlier input.

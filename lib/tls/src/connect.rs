@@ -33,6 +33,8 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// HTTP/2 flow control window per stream, in bytes.
 const STREAM_WINDOW: u32 = 1 << 20;
+/// The largest HTTP/2 frame. The default of 16 KiB would cost a system call for each 16 KiB of a large transfer.
+pub const MAX_FRAME_BYTES: u32 = 256 << 10;
 /// The connection window must never be the limit: a controller forwards responses for many callers, and one that does
 /// not read must not block the others.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
@@ -139,6 +141,7 @@ fn endpoint() -> Endpoint {
     Endpoint::from_static("https://controller.roster")
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_frame_size(MAX_FRAME_BYTES)
         .http2_keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_INTERVAL)
         .keep_alive_while_idle(true)

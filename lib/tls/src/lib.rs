@@ -33,7 +33,7 @@ pub mod unverified;
 pub use self::{
     accept::{AcceptError, Accepted, accept},
     authority::{Authority, KeyAndRequest, SignError},
-    connect::{CONNECT_TIMEOUT, ConnectError, connect, connect_over, connect_to, dial, tune},
+    connect::{CONNECT_TIMEOUT, ConnectError, MAX_FRAME_BYTES, connect, connect_over, connect_to, dial, tune},
     enroll::{EnrollError, enroll, enroll_over, enroll_with, renew, renew_invalid, renew_with},
     identity::{Identity, IdentityDir, IdentityError},
     keys::TlsError,

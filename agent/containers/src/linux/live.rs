@@ -40,7 +40,7 @@ use super::{containers::Containers, shim_binary::LiveShim};
 use crate::RuntimeError;
 
 /// Bytes read from a program at a time.
-const PIECE: usize = 32 * 1024;
+const PIECE: usize = 64 * 1024;
 /// Maximum output drained after a program exits. It is more than any pipe holds, and stops a background process that
 /// keeps writing from holding the call open.
 const MAX_DRAIN_BYTES: usize = 2 << 20;

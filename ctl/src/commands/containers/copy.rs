@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// The size of an archive chunk, and how many chunks may be queued.
-const CHUNK_BYTES: u32 = 64 * 1024;
+const CHUNK_BYTES: u32 = 128 * 1024;
 const QUEUED_CHUNKS: usize = 8;
 
 pub(crate) async fn run(args: Cp, mut client: LiveClient<Transport>) -> Result<Outcome, Error> {

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use super::{LiveError, LiveInput, LiveOutput, output_message};
 
 /// Chunk size of an outgoing archive.
-const PIECE: usize = 64 * 1024;
+const PIECE: usize = 256 * 1024;
 
 pub(in crate::linux) async fn copy_out(root: Root, wanted: wire::CopyOut, output: LiveOutput) -> Result<(), LiveError> {
     let archive = chunks::writer(output.clone(), PIECE, |chunk| output_message(Output::Stdout(chunk)));
