@@ -38,6 +38,11 @@ pub(super) fn digest(
     for path in paths {
         let name = if with_parents { path.as_os_str() } else { path.file_name().unwrap_or_default() };
         word(&mut hasher, name.as_bytes());
+        if with_parents {
+            for parent in path.ancestors().filter(|parent| parent.parent().is_some()) {
+                hash_owner_and_mode(&mut hasher, &Node::from_fd(tree.find(parent, true)?)?);
+            }
+        }
         hash(&mut hasher, &Node::from_fd(tree.find(path, true)?)?, exclude, &mut large_files)?;
     }
     Ok(Digest::finished(hasher.0))
@@ -76,9 +81,7 @@ fn hash(
 ) -> io::Result<()> {
     // The metadata of a source directory itself is not copied.
     if node.depth > 0 || !node.is_dir() {
-        for number in [node.stat.st_mode, node.stat.st_uid, node.stat.st_gid] {
-            hasher.0.update(number.to_le_bytes());
-        }
+        hash_owner_and_mode(hasher, node);
     }
     if node.is_dir() {
         for child in node.children()? {
@@ -106,6 +109,12 @@ fn hash(
         _ => {}
     }
     Ok(())
+}
+
+fn hash_owner_and_mode(hasher: &mut IoWrapper<Sha256>, node: &Node) {
+    for number in [node.stat.st_mode, node.stat.st_uid, node.stat.st_gid] {
+        hasher.0.update(number.to_le_bytes());
+    }
 }
 
 fn hash_data(hasher: &mut IoWrapper<Sha256>, node: &Node) -> io::Result<()> {

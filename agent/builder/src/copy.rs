@@ -4,7 +4,7 @@ use std::{
     ffi::{OsStr, OsString},
     io,
     os::fd::{AsFd, OwnedFd},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use nix::{
@@ -21,7 +21,7 @@ use tar::EntryType;
 use super::{
     chmod::Chmod,
     content::is_excluded,
-    tree::{Owner, Tree, is_dir},
+    tree::{DIRECTORY_MODE, Owner, Tree, is_dir},
 };
 
 /// The destination of a copy, with owner and mode overrides and exclude patterns.
@@ -37,18 +37,16 @@ impl Copying<'_> {
     /// `target` is treated as a directory if it ends in a slash or is an existing directory.
     pub(super) fn copy(&self, from: &Tree, source: &Path, target: &str) -> io::Result<()> {
         let found = from.find(source, true)?;
-        let made_by = self.owner.unwrap_or(Owner { uid: 0, gid: 0 });
         let adjust = |node: &Node, entry: &mut Entry| {
             self.adjust(entry);
-            // Named pipes are skipped, as in Docker.
-            entry.kind != EntryType::Fifo && !(node.depth > 0 && is_excluded(node, self.exclude))
+            node.depth == 0 || !is_excluded(node, self.exclude)
         };
         let copier = Copier { xattrs: Xattrs::Image, replaces: true, adjust: &adjust };
         match file_type(&fstat(&found)?) {
-            // Only the contents are copied, not the directory's own metadata: a new target gets the defaults.
-            SFlag::S_IFDIR => copier.copy_contents(found, self.to.directory(Path::new(target), made_by)?),
+            // Only the contents are copied, not the directory's own metadata.
+            SFlag::S_IFDIR => copier.copy_contents(found, self.directory(Path::new(target))?),
             SFlag::S_IFREG => {
-                let (dir, name) = self.place(target, source.file_name().unwrap_or_default(), made_by)?;
+                let (dir, name) = self.place(target, source.file_name().unwrap_or_default())?;
                 copier.copy(found, dir, &name)
             }
             _ => Err(io::Error::other(format!("{} is neither a file nor a directory", source.display()))),
@@ -63,8 +61,7 @@ impl Copying<'_> {
         target: &str,
         looks: (u32, i64),
     ) -> io::Result<()> {
-        let made_by = self.owner.unwrap_or(Owner { uid: 0, gid: 0 });
-        let (dir, name) = self.place(target, OsStr::new(name), made_by)?;
+        let (dir, name) = self.place(target, OsStr::new(name))?;
         let mut entry = Entry { mode: looks.0, mtime: (looks.1, 0), ..Entry::new(EntryType::Regular, "") };
         self.adjust(&mut entry);
         let path = Path::new(&name);
@@ -76,15 +73,41 @@ impl Copying<'_> {
     }
 
     /// Returns the parent directory and the name of a file that is copied to `target`.
-    fn place(&self, target: &str, name: &OsStr, made_by: Owner) -> io::Result<(OwnedFd, OsString)> {
+    fn place(&self, target: &str, name: &OsStr) -> io::Result<(OwnedFd, OsString)> {
         let path = Path::new(target);
         let is_directory =
             target.ends_with('/') || self.to.find(path, true).is_ok_and(|found| is_dir(&found).unwrap_or(false));
-        let (dir, name) = match (is_directory, path.parent(), path.file_name()) {
+        // As in BuildKit, a symlink that `target` names is kept, and the file goes where it points.
+        let resolved = self.to.resolve(path)?;
+        let (dir, name) = match (is_directory, resolved.parent(), resolved.file_name()) {
             (false, Some(parent), Some(name)) => (parent, name),
             _ => (path, name),
         };
-        Ok((self.to.directory(dir, made_by)?, name.to_owned()))
+        Ok((self.directory(dir)?, name.to_owned()))
+    }
+
+    /// Opens or creates a directory of the target. As in BuildKit, only a numeric `--chmod` applies to new ones.
+    fn directory(&self, path: &Path) -> io::Result<OwnedFd> {
+        let mode = match self.mode {
+            Some(Chmod::Exactly(mode)) => mode & 0o777,
+            _ => DIRECTORY_MODE,
+        };
+        self.to.directory_with_mode(path, self.owner.unwrap_or(Owner { uid: 0, gid: 0 }), mode)
+    }
+
+    /// For `--parents`: creates the directories of `kept` below `target`, like those below `base` in `from`.
+    pub(super) fn create_parents(&self, from: &Tree, base: &Path, kept: &Path, target: &Path) -> io::Result<()> {
+        self.directory(target)?;
+        let mut parent = PathBuf::new();
+        for name in kept {
+            parent.push(name);
+            let stat = fstat(from.find(&base.join(&parent), true)?)?;
+            let owner = self.owner.unwrap_or(Owner { uid: stat.st_uid, gid: stat.st_gid });
+            let mode = stat.st_mode & 0o7777;
+            let mode = self.mode.as_ref().map_or(mode, |chmod| chmod.of(mode, true));
+            self.to.directory_with_mode(&target.join(&parent), owner, mode)?;
+        }
+        Ok(())
     }
 
     fn adjust(&self, entry: &mut Entry) {

@@ -97,6 +97,10 @@ impl Build {
         {
             key = json!(["archive", key]);
         }
+        // Older agents gave the directories of these steps other modes and owners.
+        if step.chmod.is_some() || step.parents {
+            key = json!(["directories", key]);
+        }
         let key = self.key(key, below);
         if let Some(known) = self.known(key, no_cache) {
             return Ok((Some(known), true));
@@ -118,7 +122,13 @@ impl Build {
         work: &Path,
     ) -> Result<Option<Digest>, BuildError> {
         let Some(files) = files else { return Ok(None) };
-        let key = json!(["sources", files.digest.to_string(), step.sources, step.exclude, step.parents]);
+        let key = json!([
+            if step.parents { "sources and parents" } else { "sources" },
+            files.digest.to_string(),
+            step.sources,
+            step.exclude,
+            step.parents
+        ]);
         let key = Digest::of(key.to_string().as_bytes());
         if let Some(known) = self.building.known_content(key) {
             return Ok(Some(known));
@@ -329,6 +339,8 @@ fn copy(step: &CopyStep, from: &Sources, exclude: &Ignore, to: &Tree, place: &Pa
                     // For a directory, only its contents are copied.
                     let is_directory = super::tree::is_dir(&found).map_err(cannot(&shown))?;
                     let above = if is_directory { &kept } else { kept.parent().unwrap_or(Path::new("")) };
+                    let base: PathBuf = path.iter().take(1 + left_out).collect();
+                    copying.create_parents(&tree, &base, above, Path::new(&target)).map_err(cannot(&shown))?;
                     format!("{target}/{}/", above.display())
                 }
                 false => target.clone(),

@@ -25,6 +25,7 @@ use roster_dockerfile::Ignore;
 
 /// Maximum number of paths that one pattern may match.
 const MAX_MATCHES: usize = 100_000;
+pub(super) const DIRECTORY_MODE: u32 = 0o755;
 const MAX_ACCOUNTS_BYTES: u64 = 16 << 20;
 
 #[derive(Debug)]
@@ -51,6 +52,11 @@ impl Tree {
         links::open(&self.0, path, if follow { OFlag::O_PATH } else { OFlag::O_PATH | OFlag::O_NOFOLLOW })
     }
 
+    /// The path without symlinks. Its target need not exist.
+    pub(super) fn resolve(&self, path: &Path) -> nix::Result<PathBuf> {
+        links::resolve(&self.0, path, true)
+    }
+
     /// The content of `/etc/passwd` or `/etc/group`, which an earlier step may have made huge, or a named pipe.
     fn read_accounts(&self, path: &Path) -> io::Result<Vec<u8>> {
         let found = match self.find(path, true) {
@@ -67,6 +73,11 @@ impl Tree {
     /// Opens the directory, creating it and its parents if they are missing. For a dangling symlink, creates its
     /// target.
     pub(super) fn directory(&self, path: &Path, owner: Owner) -> io::Result<OwnedFd> {
+        self.directory_with_mode(path, owner, DIRECTORY_MODE)
+    }
+
+    /// Like [`Self::directory`]. The directories that it creates get `mode`.
+    pub(super) fn directory_with_mode(&self, path: &Path, owner: Owner, mode: u32) -> io::Result<OwnedFd> {
         match self.find(path, true) {
             Ok(found) if is_dir(&found)? => return Ok(found),
             Ok(_) => return Err(not_a_directory(path)),
@@ -74,8 +85,8 @@ impl Tree {
             Err(errno) => return Err(errno.into()),
         }
         let mut dir = self.0.try_clone()?;
-        for name in links::resolve(&self.0, path, true)?.iter().skip(1) {
-            let is_new = match mkdirat(&dir, name, Mode::from_bits_truncate(0o755)) {
+        for name in self.resolve(path)?.iter().skip(1) {
+            let is_new = match mkdirat(&dir, name, Mode::S_IRWXU) {
                 Ok(()) => true,
                 Err(Errno::EEXIST) => false,
                 Err(errno) => return Err(errno.into()),
@@ -83,7 +94,7 @@ impl Tree {
             dir = open_dir(&dir, name)?.into();
             if is_new {
                 fchown(&dir, Some(Uid::from_raw(owner.uid)), Some(Gid::from_raw(owner.gid)))?;
-                fchmod(&dir, Mode::from_bits_truncate(0o755))?;
+                fchmod(&dir, Mode::from_bits_truncate(mode))?;
             }
         }
         Ok(dir)

@@ -104,6 +104,38 @@ fn copy_and_add_give_the_files_that_docker_gives() {
 
 #[test]
 #[ignore = "needs root"]
+fn the_directories_that_copy_creates_have_buildkits_modes_and_owners() {
+    let cluster = Cluster::start();
+    let context = directory_with(&[("data/file", "text")]);
+    let expect =
+        |instructions: &str, command: &str, words: &str| expect(&cluster, context.path(), instructions, command, words);
+    expect(
+        "COPY --chmod=777 data /a\nCOPY --chmod=700 data/file /b/c/\nCOPY --chmod=go-rx data /d\nCOPY --chmod=700 data /bin",
+        "stat -c %a /a /b /b/c /d /bin",
+        "777 700 700 755 755",
+    );
+    // Only the directories differ between these builds, so the second must not use the cache.
+    for (owner, mode) in [(1000, 700), (7, 750)] {
+        expect(
+            &format!(
+                "RUN mkdir -p /app/cache && chown -R {owner} /app && chmod {mode} /app/cache\nFROM roster-hello\n\
+                 COPY --from=0 --parents /app/cache /\nCOPY --from=0 --parents --chown=5 /app/./cache /t/"
+            ),
+            "stat -c %u:%a /app /app/cache /t /t/cache",
+            &format!("{owner}:755 {owner}:{mode} 5:755 5:{mode}"),
+        );
+    }
+    expect(
+        "RUN mkdir /p && mkfifo /p/pipe && ln -s /p/target /link\nCOPY data/file /link\n\
+         FROM roster-hello AS last\nCOPY --from=0 /p /p\nARG TARGETSTAGE",
+        "stat -c %F /p/pipe; cat /p/target; echo \" $TARGETSTAGE\"",
+        "fifo text last",
+    );
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_cache_is_identified_by_its_owner_and_seed_and_emptied_by_no_cache() {
     let cluster = Cluster::start();
     let context = directory_with(&[]);
