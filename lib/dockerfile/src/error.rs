@@ -53,6 +53,8 @@ pub enum ProblemKind {
     InvalidPlatform(String),
     #[error("there is no stage {name:?} to build: {}", stage_names(stages))]
     UnknownTarget { name: String, stages: Vec<String> },
+    #[error("the stage {0:?} is defined later in the file: move it before this stage")]
+    LaterStage(String),
 
     // Instructions.
     #[error("unknown instruction {0}")]

@@ -118,6 +118,8 @@ impl Graph {
     pub fn new(mut file: Dockerfile, options: Options) -> Result<Self, Problem> {
         let budget = Budget::default();
         let mut globals: BTreeMap<String, String> = options.platform.variables().collect_map();
+        let target_name = options.target.as_deref().or_else(|| file.stages.last()?.name.as_deref());
+        globals.insert("TARGETSTAGE".to_owned(), target_name.unwrap_or("default").to_owned());
         for arg in &file.globals {
             let value = match (options.args.get(&arg.name), &arg.default) {
                 (Some(given), _) => Some(given.clone()),
@@ -162,7 +164,7 @@ impl Graph {
         let (mut needed, mut open) = (BTreeSet::new(), vec![target]);
         while let Some(stage) = open.pop() {
             if needed.insert(stage) {
-                open.extend(graph.uses(stage));
+                open.extend(graph.uses(stage)?);
             }
         }
         graph.needed = needed.into_iter().collect();
@@ -193,17 +195,25 @@ impl Graph {
         Platform::parse(&text).ok_or_else(|| Problem::new(*line, ProblemKind::InvalidPlatform(text))).map(Some)
     }
 
-    fn uses(&self, stage: usize) -> Vec<usize> {
+    fn uses(&self, stage: usize) -> Result<Vec<usize>, Problem> {
         let mut found = Vec::new();
         if let Base::Stage(base) = self.bases[stage] {
             found.push(base);
         }
-        for name in self.file.stages[stage].instructions.iter().flat_map(|located| located.instruction.origins()) {
-            if let Source::Stage(used) = self.source(stage, name) {
-                found.push(used);
+        let is_later_stage =
+            |name: &str| named(&self.file, self.file.stages.len(), name).is_some_and(|later| later > stage);
+        for located in &self.file.stages[stage].instructions {
+            for name in located.instruction.origins() {
+                match self.source(stage, name) {
+                    Source::Stage(used) => found.push(used),
+                    Source::Image(image) if image == name && is_later_stage(name) => {
+                        return Err(Problem::new(located.line, ProblemKind::LaterStage(image)));
+                    }
+                    _ => {}
+                }
             }
         }
-        found
+        Ok(found)
     }
 }
 

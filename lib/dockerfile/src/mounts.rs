@@ -1,5 +1,7 @@
 //! `RUN --mount=type=…`.
 
+use std::path::{Path, PathBuf};
+
 use roster_model::units;
 use serde::Serialize;
 
@@ -78,11 +80,12 @@ fn mount(fields: Vec<(String, Option<String>)>) -> Result<Mount, MountError> {
     let (mut read_only, mut required, mut sharing) = (None, false, Sharing::Shared);
     for (key, value) in fields {
         let allowed = match key.as_str() {
-            "type" | "target" | "dst" | "destination" => true,
+            // BuildKit ignores the `id` of a bind mount or a tmpfs.
+            "type" | "target" | "dst" | "destination" | "id" => true,
             "readonly" | "ro" | "readwrite" | "rw" => kind != "tmpfs",
             "from" => matches!(kind.as_str(), "bind" | "cache"),
             "source" | "src" => matches!(kind.as_str(), "bind" | "cache" | "secret"),
-            "id" | "mode" | "uid" | "gid" => matches!(kind.as_str(), "cache" | "secret" | "ssh"),
+            "mode" | "uid" | "gid" => matches!(kind.as_str(), "cache" | "secret" | "ssh"),
             "sharing" => kind == "cache",
             "size" => kind == "tmpfs",
             "env" => kind == "secret",
@@ -93,8 +96,8 @@ fn mount(fields: Vec<(String, Option<String>)>) -> Result<Mount, MountError> {
             return Err(MountError::WrongType { option: key, kind });
         }
         let flag = || match value.as_deref() {
-            None | Some("true" | "1") => Ok(true),
-            Some("false" | "0") => Ok(false),
+            None | Some("true" | "True" | "TRUE" | "t" | "T" | "1") => Ok(true),
+            Some("false" | "False" | "FALSE" | "f" | "F" | "0") => Ok(false),
             Some(other) => Err(invalid(&key, "true or false", other)),
         };
         match key.as_str() {
@@ -133,7 +136,7 @@ fn mount(fields: Vec<(String, Option<String>)>) -> Result<Mount, MountError> {
     let kind = match kind.as_str() {
         "bind" => MountKind::Bind,
         "cache" => MountKind::Cache {
-            id: id.unwrap_or_else(|| target.clone()),
+            id: id.unwrap_or_else(|| Path::new(&target).components().collect::<PathBuf>().display().to_string()),
             sharing,
             mode: mode.unwrap_or(0o755),
             uid,

@@ -96,3 +96,19 @@ fn other_encodings_are_allowed_only_in_comments() {
         assert!(problem.starts_with("line 2: the instruction is not valid UTF-8"), "{problem}");
     }
 }
+
+#[test]
+fn mounts_take_buildkits_spellings() {
+    let mounts = |flags: &str| last_run(&format!("FROM a\nRUN {flags} true"), &[]).mounts;
+    let kinds = |flags| mounts(flags).into_iter().map(|mount| mount.kind).collect::<Vec<_>>();
+    assert_eq!(kinds("--mount=type=cache,target=/c/"), kinds("--mount=type=cache,target=/c"));
+    assert_eq!(mounts("--mount=type=secret,id=a,required=True"), mounts("--mount=type=secret,id=a,required"));
+    assert_eq!(mounts("--mount=target=/b,id=a"), mounts("--mount=target=/b"));
+}
+
+#[test]
+fn a_later_stage_is_not_taken_for_an_image() {
+    let file = crate::parse("FROM a AS first\nCOPY --from=later / /\nFROM first AS later").unwrap();
+    let problem = Graph::new(file, Options::default()).unwrap_err();
+    assert_eq!((problem.line, problem.kind), (2, crate::ProblemKind::LaterStage("later".to_owned())));
+}
