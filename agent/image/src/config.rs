@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use oci_spec::image::{ImageConfiguration, Os};
 use roster_model::spec::{HealthTest, Healthcheck};
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::{digest::Digest, error::ImageError, limits::Limits, platform::host_architecture};
 
@@ -30,6 +30,9 @@ impl ParsedConfig {
                 *value = usual.into();
             }
         }
+        if let Some(Value::Object(settings)) = fields.get_mut("config") {
+            normalize_settings(settings);
+        }
         let fields = Value::Object(fields);
         let extension = Extension::deserialize(&fields).map_err(malformed)?;
         let config: ImageConfiguration = serde_json::from_value(fields).map_err(malformed)?;
@@ -47,6 +50,21 @@ impl ParsedConfig {
             .collect::<Result<_, _>>()?;
         let healthcheck = extension.config.and_then(|config| config.healthcheck).map(DockerHealthcheck::into_spec);
         Ok(Self { config: Arc::new(config), healthcheck, diff_ids })
+    }
+}
+
+/// Rewrites the forms that Docker accepts, but the OCI specification does not: `null` as a value in a map, and a string
+/// as a command.
+fn normalize_settings(settings: &mut Map<String, Value>) {
+    for (key, value) in settings {
+        match (key.as_str(), value) {
+            ("Volumes" | "ExposedPorts", Value::Object(map)) => map.values_mut().for_each(|value| *value = json!({})),
+            ("Labels", Value::Object(map)) => {
+                map.values_mut().filter(|value| value.is_null()).for_each(|value| *value = json!(""));
+            }
+            ("Cmd" | "Entrypoint", value @ Value::String(_)) => *value = json!([value.take()]),
+            _ => {}
+        }
     }
 }
 
@@ -93,5 +111,21 @@ impl DockerHealthcheck {
             start_period: duration(self.start_period),
             start_interval: duration(self.start_interval),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_forms_that_only_docker_accepts_are_read() {
+        let settings =
+            json!({"Volumes": {"/v": null}, "ExposedPorts": {"80/tcp": null}, "Labels": {"a": null}, "Cmd": "/x"});
+        let whole = json!({"config": settings, "rootfs": {"type": "layers", "diff_ids": []}});
+        let parsed = ParsedConfig::parse(whole.to_string().as_bytes(), "the image", &Limits::default()).unwrap();
+        let settings = parsed.config.config().as_ref().unwrap();
+        assert_eq!((settings.volumes(), settings.cmd()), (&Some(vec!["/v".to_owned()]), &Some(vec!["/x".to_owned()])));
+        assert_eq!(settings.labels().as_ref().unwrap()["a"], "");
     }
 }

@@ -185,7 +185,7 @@ impl Registries {
     /// `root` is the URL path prefix before `/v2`.
     async fn ask_at(
         &self,
-        method: &Method,
+        mut method: &Method,
         root: &str,
         name: &Name,
         path: &str,
@@ -218,6 +218,11 @@ impl Registries {
             if status == StatusCode::UNAUTHORIZED && !is_authorized {
                 is_authorized = true;
                 self.authorize(name, &response, Purpose::Pull).await?;
+                continue;
+            }
+            // As in containerd, for a registry that does not implement HEAD.
+            if status == StatusCode::METHOD_NOT_ALLOWED && method == Method::HEAD {
+                method = &Method::GET;
                 continue;
             }
             let asked_for = self.record_backoff(name, &response);

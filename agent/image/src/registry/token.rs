@@ -10,8 +10,8 @@ use reqwest::{
 };
 use serde::Deserialize;
 
-/// The specification's default lifetime in seconds, for a token without `expires_in`.
-const DEFAULT_LIFETIME: u64 = 60;
+/// The specification's default lifetime in seconds, which is also the least that a server may give.
+const MIN_LIFETIME: i64 = 60;
 /// A token is not used within this time of its expiry.
 const MARGIN: Duration = Duration::from_secs(5);
 
@@ -94,12 +94,12 @@ impl Token {
         struct Answer {
             token: Option<String>,
             access_token: Option<String>,
-            expires_in: Option<u64>,
+            expires_in: Option<i64>,
         }
         let answer: Answer = serde_json::from_slice(answer).ok()?;
         let text = answer.token.or(answer.access_token).filter(|token| !token.is_empty())?;
-        let lifetime = Duration::from_secs(answer.expires_in.unwrap_or(DEFAULT_LIFETIME).min(24 * 3600));
-        Some(Self { text, until: Instant::now() + lifetime })
+        let seconds = answer.expires_in.unwrap_or_default().clamp(MIN_LIFETIME, 24 * 3600);
+        Some(Self { text, until: Instant::now() + Duration::from_secs(seconds.unsigned_abs()) })
     }
 
     pub(super) fn valid(&self) -> Option<String> {
@@ -150,7 +150,10 @@ mod tests {
         let valid = |answer: &str| Token::parse(answer.as_bytes()).unwrap().valid();
         assert_eq!(valid(r#"{"token":"a","access_token":"b"}"#).as_deref(), Some("a"));
         assert_eq!(valid(r#"{"access_token":"b","expires_in":300}"#).as_deref(), Some("b"));
-        assert_eq!(valid(r#"{"token":"a","expires_in":2}"#), None);
+        for seconds in [-1, 0, 3] {
+            assert_eq!(valid(&format!(r#"{{"token":"a","expires_in":{seconds}}}"#)).as_deref(), Some("a"));
+        }
+        assert_eq!(Token { text: "a".to_owned(), until: Instant::now() + MARGIN / 2 }.valid(), None);
         assert!(Token::parse(b"{}").is_none() && Token::parse(br#"{"token":""}"#).is_none());
     }
 }

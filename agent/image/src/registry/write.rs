@@ -13,8 +13,8 @@ use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio_util::io::ReaderStream;
 
 use super::{
-    AUTHORIZATION, CONNECT_TIMEOUT, MAX_BACKOFF_WAIT, Purpose, Registries, TLS_TIMEOUT, failed, is_transient_status,
-    unreachable, url,
+    AUTHORIZATION, CONNECT_TIMEOUT, MAX_BACKOFF_WAIT, Purpose, REDIRECTS, Registries, TLS_TIMEOUT, failed,
+    is_transient_status, unreachable, url,
 };
 use crate::{digest::Digest, error::ImageError, reference::Name};
 
@@ -23,10 +23,13 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
 pub(super) const TRIES: u32 = 5;
 /// Backoff before the first retry, doubled for each further one.
 const DELAY: Duration = Duration::from_millis(500);
-/// Maximum chunk size. Some registries reject larger chunks.
+/// The chunk size, unless the registry asks for more. Some registries reject larger chunks.
 const MAX_CHUNK: u64 = 4 << 20;
 /// A chunk that a proxy rejects is halved, down to this size. nginx allows 1 MiB by default.
 const MIN_CHUNK: u64 = 64 << 10;
+/// A chunk is kept in memory, so a registry may not ask for more than this.
+const MAX_REQUIRED_CHUNK: u64 = 256 << 20;
+const CHUNK_MIN_LENGTH: &str = "oci-chunk-min-length";
 
 type MakeRequest<'a> = &'a (dyn Fn(&Client, Url) -> io::Result<RequestBuilder> + Sync);
 
@@ -40,6 +43,8 @@ struct Upload<'a> {
     place: Url,
     /// The current chunk size.
     piece: u64,
+    /// The smallest chunk size that may be used.
+    min_piece: u64,
 }
 
 impl Registries {
@@ -79,7 +84,8 @@ impl Registries {
 
     pub(crate) async fn put_blob(&self, name: &Name, digest: Digest, path: &Path) -> Result<(), ImageError> {
         let size = path.metadata().map_err(|error| ImageError::io("read", path, error))?.len();
-        let mut upload = Upload { name, digest, path, size, place: self.begin(name).await?, piece: MAX_CHUNK };
+        let (place, min_piece) = self.begin(name).await?;
+        let mut upload = Upload { name, digest, path, size, place, piece: MAX_CHUNK.max(min_piece), min_piece };
         let (mut tries, mut arrived) = (0, None);
         loop {
             let sent = match arrived {
@@ -96,7 +102,7 @@ impl Registries {
             tokio::time::sleep(DELAY * 2u32.pow(tries - 1)).await;
             arrived = if error.is_transient() { self.arrived(&mut upload).await? } else { None };
             if arrived.is_none() {
-                upload.place = self.begin(name).await?;
+                (upload.place, _) = self.begin(name).await?;
             }
         }
     }
@@ -121,12 +127,17 @@ impl Registries {
             let body = Body::wrap_stream(ReaderStream::with_capacity(file, 256 << 10));
             Ok(binary(client.put(url), size).body(body))
         };
-        let answer =
+        let mut answer =
             self.send_at_most(1, Purpose::Push, name, with_digest(upload.place.clone(), digest), &whole).await?;
+        // The client follows the redirects of other requests itself, but cannot repeat a streamed body.
+        for _ in 0..REDIRECTS {
+            let Some(next) = location(&answer).filter(|_| answer.status().is_redirection()) else { break };
+            answer = self.send_at_most(1, Purpose::Push, name, next, &whole).await?;
+        }
         match answer.status() {
             status if status.is_success() => Ok(()),
             StatusCode::PAYLOAD_TOO_LARGE | StatusCode::RANGE_NOT_SATISFIABLE => {
-                upload.place = self.begin(name).await?;
+                (upload.place, _) = self.begin(name).await?;
                 self.put_chunks(upload, 0).await
             }
             _ => Err(self.refused(name, answer, Purpose::Push).await),
@@ -147,8 +158,8 @@ impl Registries {
                 Ok(binary(client.patch(url), piece.len() as u64).header(CONTENT_RANGE, &range).body(piece.clone()))
             };
             let answer = self.send_at_most(1, Purpose::Push, name, upload.place.clone(), &patch).await?;
-            if answer.status() == StatusCode::PAYLOAD_TOO_LARGE && end - at > MIN_CHUNK {
-                upload.piece = (end - at).next_power_of_two() / 2;
+            if answer.status() == StatusCode::PAYLOAD_TOO_LARGE && end - at > upload.min_piece {
+                upload.piece = upload.min_piece.max((end - at).next_power_of_two() / 2);
                 continue;
             }
             upload.place = self.next_location(name, answer).await?;
@@ -172,10 +183,13 @@ impl Registries {
         if answer.status().is_success() { Ok(()) } else { Err(self.refused(name, answer, Purpose::Push).await) }
     }
 
-    async fn begin(&self, name: &Name) -> Result<Url, ImageError> {
+    /// Returns the URL of a new upload, and its smallest chunk size.
+    async fn begin(&self, name: &Name) -> Result<(Url, u64), ImageError> {
         let address = self.address(name, "blobs/uploads/").await?;
         let answer = self.send(name, address, &|client, url| Ok(client.post(url).header(CONTENT_LENGTH, 0))).await?;
-        self.next_location(name, answer).await
+        let required = answer.headers().get(CHUNK_MIN_LENGTH).and_then(|bytes| bytes.to_str().ok()?.parse().ok());
+        let min_piece = required.unwrap_or(MIN_CHUNK).clamp(MIN_CHUNK, MAX_REQUIRED_CHUNK);
+        Ok((self.next_location(name, answer).await?, min_piece))
     }
 
     /// Returns the upload URL for the next request, from the `Location` header.
@@ -183,9 +197,7 @@ impl Registries {
         if !answer.status().is_success() {
             return Err(self.refused(name, answer, Purpose::Push).await);
         }
-        let location = answer.headers().get(LOCATION).and_then(|location| location.to_str().ok());
-        let place = location.and_then(|location| answer.url().join(location).ok());
-        place.ok_or_else(|| failed(name, "its response has no upload location".to_owned(), false))
+        location(&answer).ok_or_else(|| failed(name, "its response has no upload location".to_owned(), false))
     }
 
     async fn address(&self, name: &Name, path: &str) -> Result<Url, ImageError> {
@@ -247,6 +259,10 @@ impl Registries {
             tokio::time::sleep(DELAY * 2u32.pow(tries - 1)).await;
         }
     }
+}
+
+fn location(answer: &Response) -> Option<Url> {
+    answer.url().join(answer.headers().get(LOCATION)?.to_str().ok()?).ok()
 }
 
 fn binary(request: RequestBuilder, size: u64) -> RequestBuilder {

@@ -35,6 +35,8 @@ use crate::{ErrorKind, ImageError, RegistryConfig, limits::Limits};
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Status(u16),
+    /// A 307 to the same URL.
+    Redirect,
     /// A previously accepted token is rejected.
     Unauthorized,
     /// A 429 with `Retry-After: 1`.
@@ -65,6 +67,8 @@ struct Front {
     uploaded: Mutex<usize>,
     /// Larger request bodies are refused with 413.
     body_limit: Mutex<Option<usize>>,
+    /// The chunk size that new uploads are told to reach.
+    min_chunk: Mutex<usize>,
     /// The scopes of all requested tokens.
     scopes: Mutex<Vec<String>>,
 }
@@ -94,6 +98,7 @@ impl Front {
             half: Mutex::default(),
             uploaded: Mutex::default(),
             body_limit: Mutex::default(),
+            min_chunk: Mutex::default(),
             scopes: Mutex::default(),
         });
         let shared = front.clone();
@@ -132,6 +137,9 @@ impl Front {
         let status = |status: u16| Response::builder().status(status);
         match fault {
             Some(Fault::Status(code)) => return status(code).body(Body::empty()).unwrap(),
+            Some(Fault::Redirect) => {
+                return status(307).header(header::LOCATION, parts.uri.to_string()).body(Body::empty()).unwrap();
+            }
             Some(Fault::Unauthorized) => {
                 let wants = format!("Bearer realm=\"http://{}/token\",service=\"here\"", self.address);
                 return status(401).header(header::WWW_AUTHENTICATE, wants).body(Body::empty()).unwrap();
@@ -172,7 +180,8 @@ impl Front {
             *self.half.lock().unwrap() = tells.then(|| place.replace(&self.address, &self.registry.address));
             std::panic::resume_unwind(Box::new(()));
         }
-        let mut response = status(answer.status().as_u16());
+        let mut response =
+            status(answer.status().as_u16()).header("OCI-Chunk-Min-Length", *self.min_chunk.lock().unwrap());
         for (name, value) in answer.headers() {
             response = response.header(name, value);
         }
@@ -323,6 +332,23 @@ async fn an_interrupted_push_resumes_if_the_registry_reports_its_offset() {
 
 #[tokio::test]
 #[ignore = "needs root"]
+async fn a_redirected_upload_is_repeated_and_a_refused_head_becomes_a_get() {
+    if Registry::skip_if_missing() {
+        return;
+    }
+    let front = Front::start().await;
+    let name = format!("{}/public/web:1", front.address);
+    let (fixture, id) = with(&[&name]).await;
+    front.fail(&[(Method::PUT, "/uploads/", Fault::Redirect), (Method::PUT, "/uploads/", Fault::Redirect)]);
+    push(&fixture, &name, Some(ann("secret"))).await.unwrap();
+    front.fail(&[(Method::HEAD, "/manifests/", Fault::Status(405))]);
+    fixture.store.remote_digest(&name, None, false).await.unwrap();
+    front.is_calm();
+    assert_eq!(pulled(&Fixture::new(), &name).await.unwrap(), id);
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
 async fn chunks_shrink_until_a_proxy_accepts_them() {
     if Registry::skip_if_missing() {
         return;
@@ -338,6 +364,9 @@ async fn chunks_shrink_until_a_proxy_accepts_them() {
     let refused = push(&fixture, &name, Some(ann("secret"))).await.unwrap_err();
     assert!(refused.to_string().contains("raise the request size limit"), "{refused}");
     *front.body_limit.lock().unwrap() = Some(200_000);
+    *front.min_chunk.lock().unwrap() = 250_000;
+    push(&fixture, &name, Some(ann("secret"))).await.unwrap_err();
+    *front.min_chunk.lock().unwrap() = 150_000;
     push(&fixture, &name, Some(ann("secret"))).await.unwrap();
     assert_eq!(Fixture::new().store.pull_as(&name, ann("secret")).await.unwrap().id, source.id());
 }
