@@ -24,6 +24,7 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 use crate::{
     api::Build,
     error::{Error, Result},
+    parse::container::extra_host,
     request::{Query, Request},
     response::{self, JSON, Response},
 };
@@ -74,7 +75,7 @@ pub(crate) async fn build(mut request: Request) -> Result<Response> {
 }
 
 fn recipe(query: &Query, directory: &Path) -> Result<BuildSpec> {
-    if let Some(name) = ["remote", "extrahosts", "outputs"].into_iter().find(|name| query.get(name).is_some()) {
+    if let Some(name) = ["remote", "outputs"].into_iter().find(|name| query.get(name).is_some()) {
         return Err(Error::unsupported(&format!("the build option {name} here"), "use `rctl build`"));
     }
     let variables = |name: &str| {
@@ -84,7 +85,12 @@ fn recipe(query: &Query, directory: &Path) -> Result<BuildSpec> {
         Ok::<_, Error>(parsed.into_iter().flatten().filter_map(|(name, value)| Some((name, value?))).collect_map())
     };
     let text = |name| query.get(name).unwrap_or_default().to_owned();
+    let host = |entry: &str| {
+        let (name, address) = entry.split_once('=').or_else(|| entry.split_once(':')).unwrap_or_default();
+        extra_host(name, address)
+    };
     Ok(BuildSpec {
+        hosts: query.all("extrahosts").map(host).collect::<Result<_>>()?,
         directory: Some(directory.to_owned()),
         dockerfile: Dockerfile::File(query.get("dockerfile").map(|name| directory.join(name.trim_start_matches('/')))),
         names: query.all("t").map(str::to_owned).collect(),

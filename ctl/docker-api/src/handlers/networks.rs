@@ -121,6 +121,10 @@ fn spec(fields: &mut Fields) -> Result<(String, NetworkSpec)> {
             spec.labels
                 .insert(ENCRYPTED_LABEL.to_owned(), value.as_str().map_or_else(|| value.to_string(), str::to_owned));
         }
+        // Only these options' defaults.
+        options.allow("com.docker.network.bridge.enable_icc", &["true"])?;
+        options.allow("com.docker.network.bridge.enable_ip_masquerade", &["true"])?;
+        options.allow("com.docker.network.bridge.host_binding_ipv4", &["0.0.0.0"])?;
         parsed(options, "com.docker.network.driver.mtu")
     })?;
     fields.object("IPAM", |ipam| {

@@ -171,7 +171,7 @@ fn host_config(host: &mut Fields, creation: &mut Creation) -> Result<String> {
     host.get("NetworkMode")
 }
 
-pub(super) fn extra_host(name: &str, address: &str) -> Result<ExtraHost> {
+pub(crate) fn extra_host(name: &str, address: &str) -> Result<ExtraHost> {
     let address = roster_compose::host_address(address)
         .ok_or_else(|| Error::invalid(format!("invalid address {address:?} for the host {name}")))?;
     Ok(ExtraHost { name: name.to_owned(), address })
@@ -321,7 +321,8 @@ fn rights(task: &mut TaskSpec, host: &mut Fields) -> Result<()> {
         match option.split_once(['=', ':']).unwrap_or((&option, "true")) {
             ("no-new-privileges", value) => rights.no_new_privileges = Some(value != "false"),
             ("seccomp", "unconfined") => rights.seccomp = Seccomp::Unconfined,
-            ("seccomp", "builtin") | ("label", "disable") => {}
+            // Like Docker on a host without SELinux, Roster ignores labels.
+            ("seccomp", "builtin") | ("label", _) => {}
             ("seccomp", profile) => rights.seccomp = Seccomp::Profile(profile.to_owned()),
             ("apparmor", profile) => rights.apparmor = Some(profile.to_owned()),
             _ => return Err(host.wrong("SecurityOpt", format!("Roster does not support {option:?}"))),

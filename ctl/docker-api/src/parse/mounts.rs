@@ -111,6 +111,8 @@ pub(super) fn tmpfs(target: &str, words: &str) -> Result<Mount> {
     for word in words.split(',') {
         let invalid = || Error::invalid(format!("invalid tmpfs option {word:?}"));
         match word.split_once('=').unwrap_or((word, "")) {
+            // Half of the memory is the kernel's default.
+            ("size", "50%") => size = None,
             ("size", value) => size = Some(units::bytes(value).map_err(|_| invalid())?),
             ("mode", value) => mode = Some(u32::from_str_radix(value, 8).map_err(|_| invalid())?),
             ("uid", value) => options.uid = Some(value.parse().map_err(|_| invalid())?),
@@ -119,7 +121,7 @@ pub(super) fn tmpfs(target: &str, words: &str) -> Result<Mount> {
             ("ro", "") => read_only = true,
             ("exec", "") => options.exec = true,
             ("suid", "") => options.suid = true,
-            ("" | "rw" | "noexec" | "nosuid" | "nodev", "") => {}
+            ("" | "rw" | "noexec" | "nosuid" | "nodev" | "noatime" | "nodiratime" | "relatime", "") => {}
             _ => return Err(invalid()),
         }
     }
