@@ -41,9 +41,9 @@ impl Place {
 }
 
 /// Returns `None` if there is no `build`, or if it is invalid, in which case the error has been reported.
-pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Option<BuildSpec> {
-    let entry = fields.entry("build").filter(|entry| !entry.value.is_empty())?;
-    let node = &entry.value;
+/// `service` is the service's place: the default context is its directory, even if it inherits `build` from elsewhere.
+pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>, service: Span) -> Option<BuildSpec> {
+    let node = fields.get("build")?;
     if let Value::Scalar { text, .. } = &node.value {
         return Some(place(context, node, text)?.recipe());
     }
@@ -53,7 +53,7 @@ pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Option<Bui
             let text = context.word(node, "context")?;
             place(context, node, text)?
         }
-        None => Place::Directory(context.host_path(entry.key_span, ".")?),
+        None => Place::Directory(context.host_path(service, ".")?),
     };
     let dockerfile = match (fields.filled("dockerfile"), fields.get("dockerfile_inline")) {
         (Some(node), Some(_)) => {

@@ -1,15 +1,18 @@
 //! What to build for a service, and in which order.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
 };
 
-use roster_dockerfile::GitAddress;
+use roster_dockerfile::{GitAddress, Graph, Options, Platform, References};
 use roster_model::{
     id::ServiceName,
     spec::{ExtraHost, KernelSettings, NetworkMode},
 };
+
+/// `TARGETARCH` can select stages, and the build node's architecture is not known here.
+const ARCHITECTURES: [&str; 7] = ["amd64", "arm64", "arm", "386", "riscv64", "ppc64le", "s390x"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Named {
@@ -54,12 +57,57 @@ pub struct BuildSpec {
     pub ssh: Vec<String>,
     /// Named contexts for FROM and `--from`.
     pub contexts: BTreeMap<String, Named>,
+    /// Other services whose images the Dockerfile names.
+    pub bases: BTreeSet<ServiceName>,
     /// Network mode of build steps; `None`: their own network, with the same connectivity as containers.
     pub network: Option<NetworkMode>,
     /// Extra `/etc/hosts` entries for build steps.
     pub hosts: Vec<ExtraHost>,
     /// Kernel settings of build steps.
     pub kernel: KernelSettings,
+}
+
+impl BuildSpec {
+    /// The services that must be built first.
+    pub fn dependencies(&self) -> impl Iterator<Item = &ServiceName> {
+        let contexts = self.contexts.values().filter_map(|named| match named {
+            Named::Service(service) => Some(service),
+            _ => None,
+        });
+        contexts.chain(&self.bases)
+    }
+
+    /// The `named` file, or else the context's `Dockerfile`. Like Docker, uses a `dockerfile` if that is missing.
+    pub fn dockerfile_path(&self, named: Option<&Path>) -> Option<PathBuf> {
+        let file = named.map(Path::to_owned).or_else(|| Some(self.directory.as_ref()?.join("Dockerfile")))?;
+        let lowercase = file.with_file_name("dockerfile");
+        Some(if file.ends_with("Dockerfile") && !file.exists() && lowercase.is_file() { lowercase } else { file })
+    }
+
+    /// The images and repositories that this build of `file` may fetch, on a node of any architecture.
+    pub fn references(&self, file: &roster_dockerfile::Dockerfile) -> References {
+        let mut options = Options {
+            target: Some(self.target.clone()).filter(|target| !target.is_empty()),
+            args: self.args.clone(),
+            ..Options::default()
+        };
+        for (name, context) in &self.contexts {
+            let named = match context {
+                Named::Image(image) => roster_dockerfile::Named::Image(image.clone()),
+                Named::Directory(_) | Named::Git(_) | Named::Service(_) => roster_dockerfile::Named::Files,
+            };
+            options.contexts.insert(name.clone(), named);
+        }
+        let mut all = References::default();
+        for platform in ARCHITECTURES.into_iter().filter_map(Platform::parse) {
+            // The node reports the error, if it occurs with its architecture.
+            let Ok(graph) = Graph::new(file.clone(), Options { platform, ..options.clone() }) else { continue };
+            let references = graph.references();
+            all.images.extend(references.images);
+            all.repositories.extend(references.repositories);
+        }
+        all
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,9 +128,8 @@ pub fn in_order(builds: &BTreeMap<ServiceName, BuildSpec>) -> Result<Vec<&Servic
     let mut left: Vec<&ServiceName> = builds.keys().collect();
     let mut order = Vec::new();
     while !left.is_empty() {
-        let is_from = |service: &ServiceName, other: &ServiceName| {
-            builds[service].contexts.values().any(|named| matches!(named, Named::Service(from) if from == other))
-        };
+        let is_from =
+            |service: &ServiceName, other: &ServiceName| builds[service].dependencies().any(|from| from == other);
         let waits = |service: &ServiceName| left.iter().any(|other| is_from(service, other));
         let (mut later, next): (Vec<&ServiceName>, Vec<_>) = left.iter().partition(|service| waits(service));
         if next.is_empty() {
@@ -115,5 +162,23 @@ pub fn repository(text: &str, directory: &Path) -> Result<Option<String>, String
             Err(format!("{text} is neither a directory nor a git repository (ending in .git): extract it first"))
         }
         None => Ok(None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lowercase_dockerfile_is_used_only_in_place_of_a_missing_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let recipe = BuildSpec { directory: Some(directory.path().to_owned()), ..BuildSpec::default() };
+        let [usual, lowercase, other] = ["Dockerfile", "dockerfile", "Other"].map(|name| directory.path().join(name));
+        assert_eq!(recipe.dockerfile_path(None).unwrap(), usual);
+        std::fs::write(&lowercase, "FROM a").unwrap();
+        assert!(recipe.dockerfile_path(None).unwrap().is_file());
+        assert_eq!(recipe.dockerfile_path(Some(&other)).unwrap(), other);
+        std::fs::write(&usual, "FROM b").unwrap();
+        assert_eq!(recipe.dockerfile_path(None).unwrap(), usual);
     }
 }

@@ -131,7 +131,9 @@ impl<'a> Context<'a> {
     /// real service with such a name, as in `dns:` or `build:`, is a mapping with an image or another key of a service.
     pub(super) fn report_if_service_key(&mut self, entry: &Entry) -> bool {
         let is_service = match &entry.value.value {
-            Value::Mapping(entries) => entries.iter().any(|field| keys::SERVICE.known.contains(&field.key.as_str())),
+            Value::Mapping(entries) => {
+                entries.iter().any(|field| field.key == "provider" || keys::SERVICE.known.contains(&field.key.as_str()))
+            }
             Value::Scalar { .. } | Value::Sequence(_) => false,
             Value::Null | Value::Told => true,
         };

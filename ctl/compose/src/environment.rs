@@ -16,7 +16,7 @@ use super::{
     env_file, files,
     interpolate::Lookup,
     keys::ENV_FILE,
-    problem::{Diagnostics, Span, quoted},
+    problem::{Diagnostics, Source, Span, quoted},
     yaml::{Node, Value},
 };
 
@@ -107,11 +107,21 @@ struct EnvFile {
     span: Span,
 }
 
+/// As in Compose, a file that is listed twice keeps its first position, with its last settings.
 fn listed(context: &mut Context<'_>, node: &Node, key: &str) -> Vec<EnvFile> {
-    match &node.value {
-        Value::Sequence(items) => items.iter().filter_map(|item| one(context, item, key)).collect(),
-        _ => one(context, node, key).into_iter().collect(),
+    let items = match &node.value {
+        Value::Sequence(items) => items.as_slice(),
+        _ => std::slice::from_ref(node),
+    };
+    let mut files = Vec::new();
+    let mut positions = BTreeMap::new();
+    for file in items.iter().filter_map(|item| one(context, item, key)) {
+        match *positions.entry(file.path.clone()).or_insert(files.len()) {
+            position if position < files.len() => files[position] = file,
+            _ => files.push(file),
+        }
     }
+    files
 }
 
 fn one(context: &mut Context<'_>, node: &Node, key: &str) -> Option<EnvFile> {
@@ -151,11 +161,10 @@ fn load(context: &mut Context<'_>, file: &EnvFile, known: Lookup<'_>) -> BTreeMa
     };
     let variables = context.variables(file.span);
     let lookup = |name: &str| variables.get(name).or_else(|| known(name));
-    let Some(source) = files::source(name, Ok(bytes), context.diagnostics) else { return BTreeMap::new() };
-    match file.raw {
-        true => env_file::parse_raw(&source.of_variables(), &lookup, context.diagnostics),
-        false => env_file::parse(&source.of_variables(), &lookup, context.diagnostics),
-    }
+    files::variables(name, Ok(bytes), context.diagnostics, |source, diagnostics| match file.raw {
+        true => env_file::parse_raw(source, &lookup, diagnostics),
+        false => env_file::parse(source, &lookup, diagnostics),
+    })
 }
 
 /// The `.env` file in the project directory, if any. A directory of that name is a Python virtual environment and is
@@ -178,11 +187,17 @@ pub(super) fn project(
 ) -> BTreeMap<String, String> {
     let from_environment = process.get("COMPOSE_ENV_FILES").filter(|files| !files.is_empty());
     let paths = match (&options.env_files[..], from_environment) {
+        ([], None) if disables_env_file(process) => Vec::new(),
         ([], None) => beside(directory).into_iter().collect(),
         ([], Some(files)) => files.split(',').map(PathBuf::from).collect(),
         (files, _) => files.to_owned(),
     };
     project_files(&paths, &|name| process.get(name).map(String::as_str), diagnostics)
+}
+
+fn disables_env_file(process: &BTreeMap<String, String>) -> bool {
+    let value = process.get("COMPOSE_DISABLE_ENV_FILE");
+    value.is_some_and(|value| matches!(value.to_ascii_lowercase().as_str(), "1" | "t" | "true"))
 }
 
 /// Reads the env files; later ones override earlier ones.
@@ -193,9 +208,9 @@ pub(super) fn project_files(
 ) -> BTreeMap<String, String> {
     let mut all: BTreeMap<String, String> = BTreeMap::new();
     for path in paths {
-        let Some(source) = files::source(files::shown(path), files::bytes(path), diagnostics) else { continue };
         let lookup = |name: &str| outer(name).or_else(|| all.get(name).map(String::as_str));
-        let values = env_file::parse(&source.of_variables(), &lookup, diagnostics);
+        let parse = |source: &Source, diagnostics: &mut Diagnostics| env_file::parse(source, &lookup, diagnostics);
+        let values = files::variables(files::shown(path), files::bytes(path), diagnostics, parse);
         all.extend(values);
     }
     all

@@ -1,6 +1,7 @@
 //! Reads input files and standard input. Sizes are checked before anything is parsed.
 
 use std::{
+    collections::BTreeMap,
     fs::File,
     io::{self, Read},
     path::Path,
@@ -10,6 +11,8 @@ use super::{
     problem::{Diagnostics, Source},
     yaml::MAX_FILE,
 };
+
+const ENCODING_HELP: &str = "save the file in UTF-8 encoding";
 
 /// A path as shown in messages: relative to the working directory if it is inside it.
 pub(super) fn shown(path: &Path) -> String {
@@ -27,6 +30,34 @@ pub(super) fn spec(path: &Path, diagnostics: &mut Diagnostics) -> Option<Source>
 
 /// Checks the size limit, and decodes the data as UTF-8 or, after a byte order mark for it, UTF-16.
 pub(super) fn source(name: String, read: io::Result<Vec<u8>>, diagnostics: &mut Diagnostics) -> Option<Source> {
+    match decode(name, read, diagnostics)? {
+        (source, None) => Some(source),
+        (_, Some(problem)) => {
+            diagnostics.general(problem).help(ENCODING_HELP);
+            None
+        }
+    }
+}
+
+/// Reads an env file with `parse`. As in Compose, its comments may be in another encoding.
+pub(super) fn variables(
+    name: String,
+    read: io::Result<Vec<u8>>,
+    diagnostics: &mut Diagnostics,
+    parse: impl FnOnce(&Source, &mut Diagnostics) -> BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
+    let Some((source, problem)) = decode(name, read, diagnostics) else { return BTreeMap::new() };
+    let variables = parse(&source.of_variables(), diagnostics);
+    if let Some(problem) = problem
+        && variables.values().any(|value| value.contains(char::REPLACEMENT_CHARACTER))
+    {
+        diagnostics.general(problem).help(ENCODING_HELP);
+    }
+    variables
+}
+
+/// Also returns a message if some bytes are invalid. The text has replacement characters for those.
+fn decode(name: String, read: io::Result<Vec<u8>>, diagnostics: &mut Diagnostics) -> Option<(Source, Option<String>)> {
     let bytes = match read {
         Ok(bytes) => bytes,
         Err(error) => {
@@ -45,14 +76,11 @@ pub(super) fn source(name: String, read: io::Result<Vec<u8>>, diagnostics: &mut 
         return None;
     }
     let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
-    if is_malformed {
+    let problem = is_malformed.then(|| {
         let line = text.chars().take_while(|c| *c != char::REPLACEMENT_CHARACTER).filter(|c| *c == '\n').count() + 1;
-        diagnostics
-            .general(format!("{name} is not valid {} (line {line})", encoding.name()))
-            .help("save the file in UTF-8 encoding");
-        return None;
-    }
-    Some(Source::new(name, &text))
+        format!("{name} is not valid {} (line {line})", encoding.name())
+    });
+    Some((Source::new(name, &text), problem))
 }
 
 /// Reads a file, up to one byte over the size limit.

@@ -93,7 +93,8 @@ fn sysctls(context: &mut Context<'_>, node: &Node, network: &NetworkMode, ipc: &
 
 pub(super) fn shm_size(context: &mut Context<'_>, fields: &Fields<'_>, ipc: &IpcMode) -> Option<u64> {
     let node = fields.get("shm_size")?;
-    let bytes = context.bytes(node, "shm_size")?;
+    // To Docker, zero means the default.
+    let bytes = context.bytes(node, "shm_size").filter(|bytes| *bytes > 0)?;
     if *ipc != IpcMode::Private {
         let message = "`shm_size` has no effect: the container has no /dev/shm of its own";
         context.error(node.span, message).help("remove `shm_size`, or `ipc`");

@@ -8,7 +8,7 @@
 //! unknown; only other tools' `x-` fields are unchecked, and those of a service are preserved). All errors are reported
 //! in one pass as [`Problems`], each with its location and a hint. The result is within the limits defined here. Time
 //! and memory are bounded on hostile input. The only I/O is reading files: the Compose files and those that they name,
-//! such as includes, env files, secrets and configs, and `.env`, and checking the sources of mounts that are to be sent.
+//! such as includes, env files, Dockerfiles and secrets, and `.env`, and checking the sources of mounts that are to be sent.
 //!
 //! Deliberately absent: checks that images, users or host paths exist, which only the nodes can do.
 
@@ -38,7 +38,9 @@ use crate::{
 
 mod autoscale;
 mod build;
+mod build_bases;
 pub mod build_spec;
+mod changed_commands;
 mod context;
 mod depends;
 mod deploy;
@@ -78,6 +80,7 @@ mod resolve;
 mod rights;
 mod schedule;
 mod secrets;
+mod selection;
 mod send;
 mod service;
 mod shell_words;
@@ -93,6 +96,7 @@ mod yaml;
 #[cfg(test)]
 mod tests;
 
+pub use changed_commands::ChangedCommand;
 pub use locate::is_here;
 pub use networks::host_address;
 pub use problem::{Excerpt, Location, Problem, Problems, Severity};
@@ -108,6 +112,12 @@ pub const MAX_STACK_BYTES: usize = 4 << 20;
 /// Inputs to loading other than the files' text.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
+    /// `-f` before the command. These files precede those that the command names.
+    pub files: Vec<PathBuf>,
+    /// `--project-directory`: the base of relative paths, instead of the first file's directory.
+    pub project_directory: Option<PathBuf>,
+    /// The services that the command is for; empty: all. Services that these do not need lack their env files.
+    pub services: Vec<String>,
     /// Active profiles; `*` selects all. If empty, `COMPOSE_PROFILES` applies.
     pub profiles: Vec<String>,
     /// `-p`. As in Docker, it overrides `COMPOSE_PROJECT_NAME`, which overrides the file's `name`.
@@ -123,10 +133,12 @@ pub struct Options {
 }
 
 impl Options {
-    /// This process's environment, without the variables that are not UTF-8.
+    /// This process's environment, without the variables that are not UTF-8. As in Compose, it has `PWD` even if no
+    /// shell has set that.
     pub fn process_environment() -> BTreeMap<String, String> {
         let text = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.into_string().ok()?));
-        std::env::vars_os().filter_map(text).collect_map()
+        let working_directory = std::env::current_dir().map(|path| ("PWD".into(), path.into()));
+        working_directory.into_iter().chain(std::env::vars_os()).filter_map(text).collect_map()
     }
 }
 
@@ -159,11 +171,26 @@ pub struct Loaded {
     pub missing_secrets: BTreeMap<FileId, PathBuf>,
     /// The variables that the services use. [`ServiceVariables::check`] must precede a deployment.
     pub variables: ServiceVariables,
+    /// The services' names, by those spellings in the file that differ.
+    pub renamed: BTreeMap<String, String>,
+    pub changed_commands: Vec<ChangedCommand>,
     /// The project directory: the base of relative paths.
     pub directory: PathBuf,
     /// Neither an option, a variable nor the file names the stack.
     pub is_named_after_directory: bool,
     pub warnings: Vec<Problem>,
+}
+
+impl Loaded {
+    /// The name of the image that is built for a service without `image`.
+    pub fn default_image(&self, service: &ServiceName) -> String {
+        default_image(&self.stack.name, service)
+    }
+}
+
+/// As in Compose.
+fn default_image(stack: &StackName, service: &ServiceName) -> String {
+    format!("{stack}-{service}")
 }
 
 /// All Compose files of a project, merged into one.
@@ -250,7 +277,7 @@ pub fn load_input(name: &str, text: String, directory: PathBuf, options: &Option
 
 /// Splits a command line into a program and its arguments, by shell quoting rules.
 pub fn command_words(text: &str) -> Result<Vec<String>, String> {
-    match shell_words::split(text) {
+    match shell_words::split(text, shell_words::Dialect::Posix) {
         Ok(words) => Ok(words.words),
         Err(shell_words::Unfinished::Quote(quote)) => Err(format!("{text:?}: the {quote} is never closed")),
         Err(shell_words::Unfinished::Escape) => Err(format!("{text:?}: nothing follows the last \\")),
@@ -282,26 +309,29 @@ struct Given {
 }
 
 fn given(files: &[impl AsRef<Path>], options: &Options, diagnostics: &mut Diagnostics) -> Option<Given> {
-    let mut paths: Vec<PathBuf> = files.iter().map(|file| file.as_ref().to_owned()).collect();
+    let mut paths: Vec<PathBuf> =
+        options.files.iter().cloned().chain(files.iter().map(|file| file.as_ref().to_owned())).collect();
+    let start = options.project_directory.as_deref().unwrap_or(Path::new(""));
     let mut file = BTreeMap::new();
     if paths.is_empty() {
         let process = options.environment.clone();
-        file = environment::project(Path::new(""), options, &process, diagnostics);
+        file = environment::project(start, options, &process, diagnostics);
         let variables = Variables { process, file };
-        paths = locate::files(Path::new(""), &variables, diagnostics)?;
+        paths = locate::files(start, &variables, diagnostics)?;
         file = variables.file;
     }
     let is_stdin = |path: &Path| path == Path::new("-");
     let first = paths.iter().find(|path| !is_stdin(path)).and_then(|path| path.parent()).unwrap_or(Path::new(""));
-    let directory = match std::path::absolute(Path::new(".").join(first)) {
-        Ok(directory) => path_clean::clean(directory),
-        Err(error) => {
-            diagnostics
-                .general(format!("cannot determine the directory of the Compose file: {error}"))
-                .help("change to a directory that exists");
-            return None;
-        }
-    };
+    let directory =
+        match std::path::absolute(Path::new(".").join(options.project_directory.as_deref().unwrap_or(first))) {
+            Ok(directory) => path_clean::clean(directory),
+            Err(error) => {
+                diagnostics
+                    .general(format!("cannot determine the directory of the Compose file: {error}"))
+                    .help("change to a directory that exists");
+                return None;
+            }
+        };
     let sources: Vec<Option<_>> = paths
         .iter()
         .map(|path| match is_stdin(path) {
@@ -321,6 +351,7 @@ struct Model {
     is_named_after_directory: bool,
     root: Node,
     left_out: LeftOut,
+    renamed: BTreeMap<String, String>,
     sources: Sources,
     directory: PathBuf,
 }
@@ -386,6 +417,8 @@ fn read(given: Given, options: &Options, diagnostics: &mut Diagnostics) -> Optio
     } = images;
     Some(Loaded {
         variables: ServiceVariables::collect(&model.root, &model.sources, &diagnostics.variables),
+        changed_commands: changed_commands::find(&model.root),
+        renamed: model.renamed,
         stack,
         builds,
         settled,
@@ -411,8 +444,7 @@ fn stack(model: &Model, options: &Options, diagnostics: &mut Diagnostics) -> Opt
     for (service, recipe) in &mut images.builds {
         let Some(spec) = services.get_mut(service) else { continue };
         if spec.task.image.is_empty() {
-            // Compose's default image name.
-            spec.task.image = format!("{name}-{service}");
+            spec.task.image = default_image(&name, service);
         }
         recipe.names.insert(0, spec.task.image.clone());
     }
@@ -424,6 +456,7 @@ fn stack(model: &Model, options: &Options, diagnostics: &mut Diagnostics) -> Opt
     images.missing_secrets = missing;
     http::check(&mut context, &services, &http_spans);
     build::check(&mut context, &model.root, &services, &model.left_out, &mut images.builds);
+    build_bases::link(&mut images.builds);
     let disabled = profiles::disabled(&mut context, &model.root, &model.left_out);
     let disabled_services = disabled.into_iter().filter(|name| !services.contains_key(name)).collect();
     let no_default_copies = snapshots::exempts_stack(&model.root);
@@ -486,8 +519,18 @@ fn model(given: Given, options: &Options, diagnostics: &mut Diagnostics) -> Opti
     volumes::warn_of_unmounted_snapshots(&mut resolver.context(), &root);
     let left_out =
         profiles::select(&mut resolver.context(), &mut root, &profiles::active(&options.profiles, &variables));
-    names::normalize(&mut resolver.context(), &mut root);
-    Some(Model { name, is_named_after_directory, root, left_out, sources: resolver.sources, directory })
+    let services = service_entries(&mut root).unwrap_or_default();
+    let renamed = names::normalize(services);
+    selection::skip_files_of_others(services, &options.services);
+    Some(Model { name, is_named_after_directory, root, left_out, renamed, sources: resolver.sources, directory })
+}
+
+fn service_entries(root: &mut Node) -> Option<&mut [Entry]> {
+    let yaml::Value::Mapping(entries) = &mut root.value else { return None };
+    match &mut entries.iter_mut().find(|entry| entry.key == "services")?.value.value {
+        yaml::Value::Mapping(services) => Some(services),
+        _ => None,
+    }
 }
 
 fn services(

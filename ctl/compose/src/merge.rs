@@ -68,8 +68,9 @@ fn service_rule(path: &[&str]) -> Rule {
         ["cap_add" | "cap_drop" | "expose" | "links" | "profiles"]
         | ["networks", _, "aliases" | "link_local_ips"]
         | ["build", "tags" | "platforms"] => Rule::List(text),
-        ["dns" | "dns_opt" | "dns_search" | "label_file"] | ["build", "no_cache_filter"] => Rule::OneOrMore(text),
-        ["env_file"] => Rule::OneOrMore(|node| text(node).or_else(|| text_of(node, "path"))),
+        ["dns" | "dns_opt" | "dns_search"] | ["build", "no_cache_filter"] => Rule::OneOrMore(text),
+        // The same text is another file in another directory, so the reader of these paths removes the repetitions.
+        ["env_file" | "label_file"] => Rule::OneOrMore(|_| None),
         ["tmpfs"] => Rule::OneOrMore(|node| Some(text(node)?.split(':').next()?.to_owned())),
         ["extra_hosts"] | ["build", "extra_hosts"] => Rule::Hosts,
         ["build"] => Rule::Short("context"),

@@ -166,9 +166,9 @@ fn short(context: &mut Context<'_>, text: &str, span: Span) -> Option<Mount> {
             continue;
         }
         match option {
-            "ro" => read_only = true,
-            // The last three are caching hints for Docker Desktop and have no effect on Linux.
-            "rw" | "cached" | "delegated" | "consistent" => {}
+            "ro" | "rw" => read_only = option == "ro",
+            // Caching hints for Docker Desktop, which have no effect on Linux.
+            "cached" | "delegated" | "consistent" => {}
             // SELinux relabeling, which Roster's containers do not need.
             "z" | "Z" => {}
             // Without the comma, Docker Compose ignores both options.
@@ -416,6 +416,8 @@ fn tmpfs(context: &mut Context<'_>, text: &str, span: Span) -> Option<Mount> {
         match name {
             "ro" => read_only = true,
             "rw" => read_only = false,
+            // Half of the memory is the kernel's default.
+            "size" if value == "50%" => size = None,
             "size" => {
                 let bytes = context.parsed(span, value, "size", "size", roster_model::units::bytes(value));
                 size = bytes.and_then(|bytes| tmpfs_size(context, bytes, span));
@@ -423,7 +425,8 @@ fn tmpfs(context: &mut Context<'_>, text: &str, span: Span) -> Option<Mount> {
             "mode" => mode = context.parsed(span, value, "mode", "mode", units::mode(value)),
             "exec" | "noexec" => extra.exec = name == "exec",
             "suid" | "nosuid" => extra.suid = name == "suid",
-            "nodev" => {}
+            // Access times are an optimization for disks.
+            "nodev" | "noatime" | "nodiratime" | "relatime" => {}
             "uid" => extra.uid = owner(context, name, value, span),
             "gid" => extra.gid = owner(context, name, value, span),
             "nr_inodes" => extra.inodes = inodes(context, value, span),

@@ -1,9 +1,9 @@
-//! Normalizes service names with capitals or dots, which Roster does not allow: `DB` becomes `db` and `shop.db` becomes
-//! `shop-db`, including in references from other services. Programs can still resolve the original name, because DNS
-//! ignores case and a name with dots is kept as an alias. Also rewrites `container:db-1` to `service:` if that
-//! container name belongs to a service of the same file.
+//! Normalizes the service names that Roster does not allow: `DB` becomes `db`, `shop.db` becomes `shop-db`, and `_base`
+//! becomes `base`, including in references from other services. Programs can still resolve the original name, because
+//! DNS ignores case and other names are kept as aliases. Also rewrites `container:db-1` to `service:` if that container
+//! name belongs to a service of the same file.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use roster_model::{
     id::ServiceName,
@@ -11,8 +11,7 @@ use roster_model::{
 };
 
 use super::{
-    context::Context,
-    problem::{Span, quoted},
+    problem::Span,
     yaml::{Entry, Node, Value},
 };
 
@@ -22,13 +21,11 @@ const LISTS: [&str; 3] = ["depends_on", "links", "volumes_from"];
 const SHARES: [&str; 3] = ["network_mode", "ipc", "pid"];
 
 pub(super) fn normalized(name: &str) -> String {
-    name.to_ascii_lowercase().replace('.', "-")
+    name.trim_start_matches(['_', '-', '.']).to_ascii_lowercase().replace('.', "-")
 }
 
-pub(super) fn normalize(context: &mut Context<'_>, root: &mut Node) {
-    let Value::Mapping(entries) = &mut root.value else { return };
-    let Some(services) = entries.iter_mut().find(|entry| entry.key == "services") else { return };
-    let Value::Mapping(services) = &mut services.value.value else { return };
+/// Returns the new names, by the names in the file.
+pub(super) fn normalize(services: &mut [Entry]) -> BTreeMap<String, String> {
     let mut taken: HashSet<String> = services.iter().map(|service| service.key.clone()).collect();
     let containers = containers(services);
     for service in services.iter_mut() {
@@ -40,7 +37,7 @@ pub(super) fn normalize(context: &mut Context<'_>, root: &mut Node) {
             }
         }
     }
-    let mut changed = HashMap::new();
+    let mut changed = BTreeMap::new();
     for service in services.iter_mut() {
         let name = normalized(&service.key);
         let has_dot = service.key.contains('.');
@@ -48,24 +45,36 @@ pub(super) fn normalize(context: &mut Context<'_>, root: &mut Node) {
         if !is_valid || !taken.insert(name.clone()) {
             continue;
         }
-        let message = format!("the service {} is renamed to {}", quoted(&service.key), quoted(&name));
-        let help = match has_dot {
-            true => "both names resolve on its networks; `rctl` accepts only the one without dots",
-            false => "write its name in lower case",
-        };
-        context.warning(service.key_span, message).help(help);
-        if has_dot {
+        if !name.eq_ignore_ascii_case(&service.key) && naming::host_name(&service.key).is_ok() {
             add_alias(service);
         }
         changed.insert(std::mem::replace(&mut service.key, name.clone()), name);
-    }
-    if changed.is_empty() {
-        return;
     }
     for service in services {
         let Value::Mapping(fields) = &mut service.value.value else { continue };
         fields.iter_mut().for_each(|field| rename(field, &changed));
     }
+    changed
+}
+
+/// The names in the service's references to other services.
+pub(super) fn referenced(service: &Node) -> Vec<&str> {
+    fn text(node: &Node) -> Option<&str> {
+        match &node.value {
+            Value::Scalar { text, .. } => Some(text),
+            _ => None,
+        }
+    }
+    let shared = SHARES.iter().filter_map(|key| text(&service.entry(key)?.value)?.strip_prefix("service:"));
+    let mut names: Vec<&str> = shared.collect();
+    for list in LISTS.iter().filter_map(|key| service.entry(key)) {
+        match &list.value.value {
+            Value::Sequence(items) => names.extend(items.iter().filter_map(|item| text(item)?.split(':').next())),
+            Value::Mapping(entries) => names.extend(entries.iter().map(|entry| entry.key.as_str())),
+            _ => {}
+        }
+    }
+    names
 }
 
 /// Adds the service's name as an alias on each of its networks. Malformed values are left for their reader to report.
@@ -123,7 +132,7 @@ fn containers(services: &[Entry]) -> HashMap<String, String> {
     services.iter().filter_map(name).collect()
 }
 
-fn rename(field: &mut Entry, changed: &HashMap<String, String>) {
+fn rename(field: &mut Entry, changed: &BTreeMap<String, String>) {
     let renamed = |text: &mut String, prefix: &str| {
         let Some(rest) = text.strip_prefix(prefix) else { return };
         let name = rest.split(':').next().unwrap_or_default();

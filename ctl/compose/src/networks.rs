@@ -238,6 +238,9 @@ pub(super) fn mode(context: &mut Context<'_>, fields: &Fields<'_>) -> NetworkMod
     let modes = [("bridge", NetworkMode::Bridge), ("none", NetworkMode::None), ("host", NetworkMode::Host)];
     let Some(node) = fields.filled("network_mode") else { return NetworkMode::Bridge };
     let Some(text) = context.text(node, "network_mode") else { return NetworkMode::Bridge };
+    if text == "default" {
+        return NetworkMode::Bridge;
+    }
     if let Some(service) = text.strip_prefix("service:") {
         return match ServiceName::new(service) {
             Ok(service) => NetworkMode::Service(service),

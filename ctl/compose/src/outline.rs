@@ -15,6 +15,8 @@ use crate::{
 pub struct Outline {
     pub name: StackName,
     pub services: BTreeMap<String, ServiceOutline>,
+    /// The services' names, by those spellings in the file that differ.
+    pub renamed: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,6 +27,22 @@ pub struct ServiceOutline {
     pub is_built: bool,
     /// It is enabled, and has the name of its image, like `redis` with `image: redis:7`.
     pub is_named_after_image: bool,
+}
+
+impl Outline {
+    /// `name` is the file's spelling, or Roster's.
+    pub fn has_service(&self, name: &str) -> bool {
+        self.services.contains_key(name) || self.renamed.contains_key(name)
+    }
+
+    /// Roster's name for a service or a replica, such as `db.2` for `DB.2`.
+    pub fn normalize(&self, target: &str) -> String {
+        let of_replica = || {
+            let (service, replica) = target.rsplit_once('.')?;
+            Some(format!("{}.{replica}", self.renamed.get(service)?))
+        };
+        self.renamed.get(target).cloned().or_else(of_replica).unwrap_or_else(|| target.to_owned())
+    }
 }
 
 /// The project that [`load`](crate::load) would read. `None`: there is no such file, or it is standard input.
@@ -55,7 +73,7 @@ pub fn outline(files: &[PathBuf], options: &Options) -> Result<Option<Outline>, 
             }
         }
     }
-    Ok(Some(Outline { name, services }))
+    Ok(Some(Outline { name, services, renamed: model.renamed }))
 }
 
 /// The directory of the project that [`load`](crate::load) would read, even if its files cannot be parsed.
@@ -65,8 +83,16 @@ pub fn directory(files: &[PathBuf], options: &Options) -> Option<PathBuf> {
 }
 
 fn is_stdin(files: &[PathBuf], options: &Options) -> bool {
-    files.iter().any(|file| file.as_os_str() == "-")
+    options.files.iter().chain(files).any(|file| file.as_os_str() == "-")
         || options.environment.get("COMPOSE_FILE").is_some_and(|file| file == "-")
+}
+
+/// A variable of the process, or else of the project's env files. [`load`](crate::load) reports unreadable files.
+pub fn variable(name: &str, options: &Options) -> Option<String> {
+    let mut diagnostics = Diagnostics::default();
+    let given = if is_stdin(&[], options) { None } else { given(&[] as &[PathBuf], options, &mut diagnostics) };
+    let Some(given) = given else { return options.environment.get(name).cloned() };
+    all_variables(&given.directory, given.variables, options, &mut diagnostics).get(name).map(str::to_owned)
 }
 
 /// `COMPOSE_PROJECT_NAME` from the environment or from `.env`. [`load`](crate::load) reports unreadable files.

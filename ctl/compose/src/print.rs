@@ -95,7 +95,7 @@ fn service(context: &mut Context<'_>, node: &Node) -> Json {
     for entry in entries(node) {
         let value = match entry.key.as_str() {
             "env_file" | "environment" | "label_file" | "labels" => continue,
-            "build" => build(context, &entry.value),
+            "build" => build(context, &entry.value, node.span),
             "volumes" => list(&entry.value, |item| mount(context, item)),
             pre_start::KEY => list(&entry.value, |item| step(context, item)),
             "security_opt" => list(&entry.value, |item| security_option(context, item)),
@@ -154,7 +154,7 @@ fn mount(context: &mut Context<'_>, node: &Node) -> Json {
 }
 
 /// The `build` section in long syntax, with an absolute context.
-fn build(context: &mut Context<'_>, node: &Node) -> Json {
+fn build(context: &mut Context<'_>, node: &Node, service: Span) -> Json {
     let (mut out, directory) = match &node.value {
         Value::Scalar { text, .. } => (json!({}), text.as_str()),
         _ => (plain("", node), "."),
@@ -162,7 +162,10 @@ fn build(context: &mut Context<'_>, node: &Node) -> Json {
     let written = node.entry("context").map(|entry| &entry.value.value);
     let directory = if let Some(Value::Scalar { text, .. }) = written { text } else { directory };
     if !node.is_null() {
-        let span = node.entry("context").map_or(node.span, |entry| entry.value.span);
+        let span = match &node.value {
+            Value::Scalar { .. } => node.span,
+            _ => node.entry("context").map_or(service, |entry| entry.value.span),
+        };
         out["context"] = json!(place(context, span, directory));
     }
     if let Some(Value::Scalar { text, .. }) = node.entry("target").map(|entry| &entry.value.value) {

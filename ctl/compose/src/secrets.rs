@@ -409,7 +409,7 @@ fn content(
 fn file(context: &mut Context<'_>, span: Span, path: &Path) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     // Reading a pipe could block forever.
-    if path.metadata().is_ok_and(|there| !there.is_file() && !there.is_dir()) {
+    if path != Path::new("/dev/null") && path.metadata().is_ok_and(|there| !there.is_file() && !there.is_dir()) {
         context.error(span, format!("{} is not a regular file", files::shown(path))).help("use a regular file");
         return None;
     }

@@ -51,7 +51,7 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
     }
     let fields = context.fields(&entry.value, &SERVICE)?;
     let image = image(context, entry, &fields).unwrap_or_default();
-    let build = build::read(context, &fields);
+    let build = build::read(context, &fields, entry.value.span);
     let (mode, mut deploy) = deploy::read(context, &fields);
     let platform = placement::platform(context, &fields);
     deploy.placement.constraints.extend(platform.filter(|it| !deploy.placement.constraints.contains(it)));
@@ -260,11 +260,11 @@ fn boolean(context: &mut Context<'_>, fields: &Fields<'_>, key: &str) -> bool {
 }
 
 fn image(context: &mut Context<'_>, service: &Entry, fields: &Fields<'_>) -> Option<String> {
+    if fields.get("build").is_some() {
+        return words::image(context, fields.filled("image")?);
+    }
     if let Some(node) = fields.get("image") {
         return words::image(context, node);
-    }
-    if fields.entry("build").is_some_and(|build| !build.value.is_empty()) {
-        return None;
     }
     // Skip this follow-on error if its cause has already been reported.
     let reported = |entry: &Entry| match entry.key.as_str() {

@@ -26,6 +26,7 @@ mod send;
 mod several_files;
 #[cfg(test)]
 mod spellings;
+mod tolerance;
 mod updates;
 mod variables;
 mod volume_snapshots;

@@ -10,7 +10,7 @@ use crate::{
         Location, Problem, Problems, Severity,
         variable_uses::{Recorded, State, VariableUse},
     },
-    shell_words,
+    shell_words::{self, Dialect},
     sources::Sources,
     yaml::{Entry, Node, Value},
 };
@@ -149,8 +149,8 @@ impl<'a> Collector<'a> {
             }
             // An unset variable without quotes leaves no argument, as in `serve ${FLAGS}`.
             Value::Scalar { text, .. } => {
-                let has_empty_word =
-                    shell_words::split(text).is_ok_and(|split| split.words.iter().any(String::is_empty));
+                let has_empty_word = shell_words::split(text, Dialect::Compose)
+                    .is_ok_and(|split| split.words.iter().any(String::is_empty));
                 for used in self.uses_in(command) {
                     let is_quoted_word = matches!(used.state, State::Unset { is_quoted_word: true, .. });
                     let is_argument = has_empty_word && is_quoted_word || is_option_value(used);

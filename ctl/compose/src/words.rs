@@ -7,7 +7,7 @@ use roster_model::{image::ImageReference, signal};
 
 use super::{context::Context, problem::quoted, typos::nearest, units, yaml::Node};
 use crate::{
-    shell_words::{self, Unfinished},
+    shell_words::{self, Dialect, Unfinished},
     yaml::Value,
 };
 
@@ -97,7 +97,7 @@ pub(super) fn command(context: &mut Context<'_>, node: &Node, key: &str) -> Opti
         return context.texts(node, key).map(|words| if words == [""] { Vec::new() } else { words });
     }
     let text = context.text_or_list(node, key)?;
-    match shell_words::split(text) {
+    match shell_words::split(text, Dialect::Compose) {
         Ok(split) => {
             if let Some(operator) = split.operator {
                 context

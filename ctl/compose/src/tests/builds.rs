@@ -121,3 +121,30 @@ fn what_cannot_be_built_is_told_with_what_to_do() {
         assert!(problem.contains(words), "{service}: {problem}");
     }
 }
+
+#[test]
+fn a_service_is_built_after_those_whose_images_it_uses() {
+    let builds = |dockerfiles: [&str; 3]| {
+        let services = ["a", "b", "c"].into_iter().zip(dockerfiles);
+        let lines: Vec<String> = services
+            .map(|(name, text)| format!("  {name}: {{image: {name}, build: {{dockerfile_inline: {text:?}}}}}\n"))
+            .collect();
+        let mut diagnostics = Diagnostics::default();
+        let text = format!("name: shop\nservices:\n{}", lines.concat());
+        let read = read(in_folder("/srv/shop", &text), &Options::default(), &mut diagnostics);
+        diagnostics.finish(read).expect("a good file").0.builds
+    };
+    let order = |dockerfiles| {
+        let builds = builds(dockerfiles);
+        crate::build_spec::in_order(&builds)
+            .unwrap()
+            .into_iter()
+            .map(roster_model::id::ServiceName::as_str)
+            .collect::<String>()
+    };
+    assert_eq!(order(["FROM docker.io/library/b:latest", "FROM x\nCOPY --from=c / /", "FROM c"]), "cba");
+    assert_eq!(order(["FROM c AS unused\nFROM b:1", "FROM x", "FROM x"]), "abc");
+    assert_eq!(order(["FROM b", "FROM a", "FROM x"]), "bca", "a cycle is no error");
+    let with_stage = builds(["FROM b AS b\nRUN true", "FROM x", "FROM x"]).into_values().next().unwrap();
+    assert!(with_stage.contexts.is_empty() && with_stage.bases.len() == 1);
+}

@@ -196,7 +196,7 @@ impl Survey {
 
 /// The stack that `-p` names, or else the archive's. In a copy of its project, the user may mean either.
 fn target_stack(manifest: &Manifest, args: &RestoreStack) -> Result<StackName, Error> {
-    if let Some(name) = &args.reading.project_name {
+    if let Some(name) = args.reading.options().project_name {
         return StackName::new(name.as_str()).map_err(|error| Error::Usage(error.to_string()));
     }
     let original = &manifest.stack;

@@ -39,8 +39,8 @@ pub(super) async fn run(args: &RestoreStack, options: &ConnectOptions) -> Result
 }
 
 fn stack_name(args: &RestoreStack) -> Result<String, Error> {
-    if let Some(name) = &args.reading.project_name {
-        return Ok(name.clone());
+    if let Some(name) = args.reading.options().project_name {
+        return Ok(name);
     }
     match roster_compose::outline::outline(&args.files, &args.reading.options())? {
         Some(project) => Ok(project.name.to_string()),
