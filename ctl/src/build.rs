@@ -292,11 +292,9 @@ fn read(recipe: &BuildSpec) -> Result<(String, String, Option<PathBuf>), Error> 
             return Err(Error::Refused(format!("the build context directory {} does not exist", directory.display())));
         }
         (Dockerfile::Text(text), _) => return Ok((text.clone(), "Dockerfile".to_owned(), None)),
-        (Dockerfile::File(Some(file)), _) => file.clone(),
-        (Dockerfile::File(None), Some(directory)) => directory.join("Dockerfile"),
-        (Dockerfile::File(None), None) => return Err(Error::Usage("specify the build context directory".to_owned())),
+        (Dockerfile::File(file), _) => recipe.dockerfile_path(file.as_deref()),
     };
-    let file = with_lowercase_fallback(file);
+    let file = file.ok_or_else(|| Error::Usage("specify the build context directory".to_owned()))?;
     match input::read_file(&file, roster_dockerfile::MAX_BYTES) {
         Ok(bytes) => Ok((text_of(&file, bytes)?, file.display().to_string(), Some(file))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -307,29 +305,6 @@ fn read(recipe: &BuildSpec) -> Result<(String, String, Option<PathBuf>), Error> 
     }
 }
 
-/// Like Docker, uses a `dockerfile` if there is no `Dockerfile`.
-fn with_lowercase_fallback(file: PathBuf) -> PathBuf {
-    let lowercase = file.with_file_name("dockerfile");
-    if file.ends_with("Dockerfile") && !file.exists() && lowercase.is_file() { lowercase } else { file }
-}
-
 pub fn text_of(file: &Path, bytes: Vec<u8>) -> Result<String, Error> {
     roster_dockerfile::decode(&bytes).map_err(|problem| Error::Refused(format!("{}: {problem}", file.display())))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_lowercase_dockerfile_is_used_only_in_place_of_a_missing_one() {
-        let directory = tempfile::tempdir().unwrap();
-        let [usual, lowercase, other] = ["Dockerfile", "dockerfile", "Other"].map(|name| directory.path().join(name));
-        assert_eq!(with_lowercase_fallback(usual.clone()), usual);
-        std::fs::write(&lowercase, "FROM a").unwrap();
-        assert!(with_lowercase_fallback(usual.clone()).is_file());
-        assert_eq!(with_lowercase_fallback(other.clone()), other);
-        std::fs::write(&usual, "FROM b").unwrap();
-        assert_eq!(with_lowercase_fallback(usual.clone()), usual);
-    }
 }

@@ -13,7 +13,6 @@ pub(crate) mod fault;
 mod grammar;
 mod history;
 mod image;
-mod leading_options;
 mod live;
 mod network;
 mod node;
@@ -43,7 +42,7 @@ pub use self::build::{Build, StepNetwork};
 pub use self::cluster::{
     AgentDir, Cluster, Confirm, Context, Init, Join, MachineRole, Restore, Setting, Token, User, UserRole, What,
 };
-pub use self::compose::{DownStack, UpStack};
+pub use self::compose::{DownStack, Project, Pull, RemovedImages, UpStack};
 pub use self::containers::{Commit, Diff, Export, Kill, Pause, Restart, Stats, Top, Unpause};
 pub use self::debug::Debug;
 pub use self::experiment::{Experiment, ReportExperiments, RunExperiment};
@@ -112,8 +111,11 @@ pub struct Cli {
     pub connection: Connection,
 
     /// Use colours: on a terminal only (auto), always or never. NO_COLOR is respected
-    #[arg(long, global = true, value_enum, default_value_t = Color::Auto, value_name = "WHEN")]
+    #[arg(long, alias = "ansi", global = true, value_enum, default_value_t = Color::Auto, value_name = "WHEN")]
     pub color: Color,
+
+    #[command(flatten)]
+    pub project: Project,
 
     #[command(subcommand)]
     pub command: Command,
@@ -444,6 +446,17 @@ Examples:
     #[command(after_help = build::HELP)]
     Build(Box<Build>),
 
+    /// Pull the images of the project's services, like `docker compose pull`
+    #[command(after_help = "\
+A name that is no service of the project means an image; `rctl image pull` always takes one. If a service with `build` \
+has no image in a registry, that is only a warning.
+
+Examples:
+  rctl pull
+  rctl pull web worker
+  rctl pull redis:7")]
+    Pull(Pull),
+
     /// Push an image to its registry
     #[command(after_help = registry::PUSH)]
     Push(Push),
@@ -582,8 +595,11 @@ pub struct Apply {
     pub no_snapshot: bool,
     #[command(flatten)]
     pub sure: Confirm,
+    /// Also replace the replicas that have not changed
+    #[arg(long, conflicts_with = "dry_run")]
+    pub force_recreate: bool,
     /// Ignored: images are always built
-    #[arg(long, hide = true)]
+    #[arg(long, hide = true, conflicts_with = "no_build")]
     build: bool,
     /// Has no effect: an anonymous volume is always renewed from a changed image, unless it was written to
     #[arg(short = 'V', long)]
@@ -631,11 +647,14 @@ pub struct Scale {
 
 #[derive(Debug, Args)]
 pub struct Rm {
-    /// Stacks, services, or containers by name or ID
-    #[arg(required = true, add = ArgValueCompleter::new(complete::removable))]
+    /// Stacks, services, or containers by name or ID [default: the project's stopped services]
+    #[arg(add = ArgValueCompleter::new(complete::removable))]
     pub targets: Vec<String>,
+    /// Without a target: remove the project's running services too
+    #[arg(short, long)]
+    pub stop: bool,
     /// Also remove the stacks' volumes and the containers' anonymous volumes, with all their data
-    #[arg(short, long, conflicts_with = "detach")]
+    #[arg(short, long, conflicts_with = "detach", requires = "targets")]
     pub volumes: bool,
     /// Kill containers that are running. Stacks and services are always stopped first
     #[arg(short, long)]

@@ -12,6 +12,7 @@ mod users;
 use roster_ctl_common::{
     error::{Error, Outcome},
     output::write_out,
+    project,
 };
 use roster_model::spec::FileKind;
 
@@ -22,7 +23,7 @@ use self::{
     },
     experiments::{experiment, fault},
     program::{manual, version},
-    resources::{build, commit, image, network, registry, secret, volume},
+    resources::{build, commit, image, network, pull, registry, secret, volume},
     stacks::{
         apply, backup, config, down, fetch, history, placement, remove, restore, rollback, rollout, scale, services,
     },
@@ -35,11 +36,13 @@ use crate::{
 
 pub async fn run(mut cli: Cli) -> Result<Outcome, Error> {
     let options = cli.connection.options();
+    project::select(cli.project.into_options())?;
     targets::resolve_targets(&mut cli.command, &options).await?;
     let connect = || async { Ok::<_, Error>(roster_client::control(&options).await?) };
     match cli.command {
         Command::Apply(args) => apply::apply(args, &options).await,
         Command::Up(args) => apply::apply(args.into_apply(), &options).await,
+        Command::Pull(args) => pull::run(args, &options).await,
         Command::Down(args) => down::run(args, &options).await,
         Command::Plan(args) => apply::plan(args, &options).await,
         Command::Config(Config { kept: Some(args), .. }) => secret::run(FileKind::Config, args, &options).await,

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use roster_client::{
@@ -11,12 +11,17 @@ use roster_client::{
     images::{self, Purpose},
     owners,
 };
-use roster_compose::{Loaded, Options, build_spec::Named, outline::outline};
+use roster_compose::{Loaded, Options, build_spec::BuildSpec, outline::outline};
 use roster_ctl_common::{error::Error, notice, project, service_list};
 use roster_ctl_project_files::{
     Consent, Policy, ProjectFiles, cache::AppliedStacks, home_paths, sent_files::SentFiles,
 };
-use roster_model::{collect::CollectBTree, id::ServiceName, report::ServiceView, spec::ServiceSpec};
+use roster_model::{
+    collect::CollectBTree,
+    id::{ServiceId, ServiceName},
+    report::ServiceView,
+    spec::{Mode, ServiceSpec},
+};
 
 use crate::{
     cli::{PullPolicy, SpecFile},
@@ -35,6 +40,8 @@ pub(crate) struct Sources {
     unselected: BTreeMap<ServiceName, ServiceSpec>,
     /// `--send-files`
     send_files: bool,
+    /// `--prune`
+    prune: bool,
     /// Ask before a stored directory changes.
     pub(crate) confirms_changes: bool,
     /// After [`Self::prepare`]: the variable names to store with the apply, if the file has variables.
@@ -47,16 +54,18 @@ impl Sources {
         let (mut files, mut services) = (args.files.named.clone(), args.services.clone());
         if let Some(first) = &args.files.file {
             let name = first.to_string_lossy();
-            let may_be_service = (first.is_dir() || !first.exists()) && ServiceName::new(&*name).is_ok();
-            match !files.is_empty() || may_be_service && outline(&[], &options)?.is_some() {
+            match !files.is_empty() || !options.files.is_empty() || is_service(first, &options)? {
                 true => services.push(name.into_owned()),
                 false => files.push(first.clone()),
             }
         }
-        if args.prune && !services.is_empty() {
-            return Err(Error::Usage("--prune needs the whole file: name no service".to_owned()));
+        let mut sources = Self { prune: args.prune, ..Self::load(&files, options, &services)? };
+        if args.no_build {
+            sources.loaded.builds.clear();
         }
-        let mut sources = Self::load(&files, options, &services)?;
+        for (name, replicas) in &args.scale {
+            override_replicas(&mut sources.loaded, name, *replicas)?;
+        }
         if let Some(policy) = args.pull {
             override_pull_policies(&mut sources.loaded, policy);
         }
@@ -67,18 +76,10 @@ impl Sources {
         let send_files = options.send_files;
         let loaded = project::load(files, options, services)?;
         roster_ctl_common::output::warn(&loaded.warnings);
-        let known = || loaded.stack.services.keys();
-        let find = |name: &String| {
-            known().find(|known| known.as_str() == name).cloned().ok_or_else(|| {
-                let known = Vec::from_iter(known().map(ServiceName::as_str)).join(", ");
-                Error::NotFound(format!(
-                    "the Compose file has no service {name:?}, only {known}; name each file with -f"
-                ))
-            })
-        };
-        let named = services.iter().map(find).collect::<Result<_, _>>()?;
+        let named = services.iter().map(|name| find_service(&loaded, name)).collect::<Result<_, _>>()?;
         let selected = reachable(&named, |name| steps(&loaded, name));
-        Ok(Self { loaded, selected, unselected: BTreeMap::new(), send_files, confirms_changes: false, variables: None })
+        let unselected = BTreeMap::new();
+        Ok(Self { loaded, selected, unselected, send_files, prune: false, confirms_changes: false, variables: None })
     }
 
     /// Pins the selected services to their images and files. For a plan, nothing is stored under a name.
@@ -94,10 +95,15 @@ impl Sources {
         let mut project = ProjectFiles::decide(&mut self.loaded, policy, client, options).await?;
         share_builds(&mut self.loaded, client).await?;
         if !self.selected.is_empty() {
-            self.add_dependencies(&service_list::listed(client, false).await?);
+            let deployed = service_list::listed(client, false).await?;
+            self.refuse_partial_prune(&deployed)?;
+            self.add_dependencies(&deployed);
             self.drop_unselected();
         }
         let loaded = &mut self.loaded;
+        if !loaded.changed_commands.is_empty() {
+            warn_of_changed_commands(loaded, &service_list::listed(client, false).await?);
+        }
         if !loaded.variables.is_empty() {
             let had_value = owners::variables_with_value(client, loaded.stack.name.as_str()).await?;
             self.variables = Some(loaded.variables.check(&loaded.stack, &had_value)?);
@@ -140,6 +146,28 @@ impl Sources {
         Ok(project)
     }
 
+    pub(crate) fn is_selected(&self, service: &ServiceName) -> bool {
+        self.selected.is_empty() || self.selected.contains(service)
+    }
+
+    /// Whether the apply removes the services that are not in the file.
+    pub(crate) fn prunes(&self) -> bool {
+        self.prune && self.selected.is_empty()
+    }
+
+    /// Only an apply of the whole file can prune. Scripts pass the option always, although there is rarely a need.
+    fn refuse_partial_prune(&self, deployed: &[ServiceView]) -> Result<(), Error> {
+        let stack = &self.loaded.stack;
+        let is_in_file = |name| stack.services.contains_key(name) || stack.disabled_services.contains(name);
+        let mut own = deployed.iter().filter(|view| view.id.stack == stack.name && view.one_off.is_none());
+        match own.find(|view| !is_in_file(&view.id.name)) {
+            Some(ServiceView { id, .. }) if self.prune => Err(Error::Usage(format!(
+                "{id} is not in the file, but --prune needs the whole file: name no service, or run `rctl rm {id}`"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Selects the dependencies that are not deployed, or are stopped.
     fn add_dependencies(&mut self, deployed: &[ServiceView]) {
         let stack = &self.loaded.stack;
@@ -169,10 +197,7 @@ impl Sources {
             return;
         }
         let built = reachable(selected, |name| {
-            let contexts = loaded.builds.get(name).into_iter().flat_map(|build| build.contexts.values());
-            contexts
-                .filter_map(|context| if let Named::Service(service) = context { Some(service.clone()) } else { None })
-                .collect()
+            loaded.builds.get(name).into_iter().flat_map(BuildSpec::dependencies).cloned().collect()
         });
         loaded.builds.retain(|name, _| built.contains(name));
         loaded.sent.retain(|mount| selected.contains(&mount.service));
@@ -186,6 +211,56 @@ impl Sources {
         match self.selected.is_empty() {
             true => StackSource::File(stack.into()),
             false => StackSource::Services(stack.into(), self.selected.iter().map(ToString::to_string).collect()),
+        }
+    }
+}
+
+/// Whether the first argument is a service of the project, instead of a Compose file.
+fn is_service(argument: &Path, options: &Options) -> Result<bool, Error> {
+    let name = argument.to_string_lossy();
+    if argument.exists() && !argument.is_dir() || name == "-" {
+        return Ok(false);
+    }
+    if ServiceName::new(&*name).is_ok() {
+        return Ok(outline(&[], options)?.is_some());
+    }
+    // It is probably a misspelled file, which matters more than a mistake in the project's.
+    Ok(outline(&[], options).is_ok_and(|project| project.is_some_and(|project| project.has_service(&name))))
+}
+
+/// `name` is the file's spelling, or Roster's.
+fn find_service(loaded: &Loaded, name: &str) -> Result<ServiceName, Error> {
+    let normalized = loaded.renamed.get(name).map_or(name, String::as_str);
+    let known = || loaded.stack.services.keys();
+    known().find(|known| known.as_str() == normalized).cloned().ok_or_else(|| {
+        let known = Vec::from_iter(known().map(ServiceName::as_str)).join(", ");
+        Error::NotFound(format!("the Compose file has no service {name:?}, only {known}; name each file with -f"))
+    })
+}
+
+fn override_replicas(loaded: &mut Loaded, name: &str, count: u32) -> Result<(), Error> {
+    let name = find_service(loaded, name)?;
+    match loaded.stack.services.get_mut(&name) {
+        Some(ServiceSpec { mode: Mode::Replicated { replicas }, autoscale: None, .. }) => *replicas = count,
+        _ => {
+            return Err(Error::Usage(format!(
+                "--scale: {name} is global or has `x-autoscale`; change that in the file"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn warn_of_changed_commands(loaded: &Loaded, deployed: &[ServiceView]) {
+    for changed in loaded.changed_commands.iter().filter(|changed| loaded.stack.services.contains_key(&changed.service))
+    {
+        let id = ServiceId::new(loaded.stack.name.clone(), changed.service.clone());
+        if deployed.iter().any(|view| view.id == id && changed.is_in(&view.spec.task)) {
+            notice::warn(&format!(
+                "the `{}` of {id} changes its meaning: its backslashes and `$(...)` are now read as in Docker Compose. \
+                 `rctl plan --show-secrets` shows both forms; to keep the deployed one, write it as a list",
+                changed.key
+            ));
         }
     }
 }

@@ -16,10 +16,15 @@ use roster_compose::outline::{self, Outline};
 use roster_ctl_common::{
     error::Error,
     notice,
-    project::{compose_options, current, current_if_readable, service_name},
+    project::{compose_options, current, current_if_readable, is_selected, service_name},
     service_list,
 };
-use roster_model::{id::ServiceId, node::Node, report::ServiceView, target_name::TargetName};
+use roster_model::{
+    id::{ServiceId, ServiceName},
+    node::Node,
+    report::ServiceView,
+    target_name::TargetName,
+};
 use roster_proto::wire;
 use tonic::Code;
 
@@ -44,6 +49,7 @@ enum Access {
 /// Adds the default target, and the project's name to ambiguous ones. Asks before it changes what may not be meant.
 pub(crate) async fn resolve_targets(command: &mut Command, options: &ConnectOptions) -> Result<(), Error> {
     let mut warnings = BTreeMap::new();
+    normalize_names(command);
     if !add_default(command, options).await? {
         warnings = qualify(command, options).await?;
     }
@@ -61,6 +67,21 @@ pub(crate) async fn resolve_targets(command: &mut Command, options: &ConnectOpti
     let project = current_if_readable();
     let stack = project.as_ref().map(|project| project.name.as_str());
     ownership::confirm(&warnings, stack, script_policy(command), options.assume_yes)
+}
+
+/// Replaces the file's spelling of a service, such as `DB` or `shop.db`, with Roster's name for it.
+fn normalize_names(command: &mut Command) {
+    let mut names = match command {
+        Command::Run(args) if args.settings != Default::default() => return,
+        Command::Run(args) => vec![&mut args.service],
+        _ => targets(command).0,
+    };
+    names.retain(|name| ServiceName::new(name.as_str()).is_err() && !name.contains(['/', ':']));
+    if !names.is_empty()
+        && let Some(project) = current_if_readable()
+    {
+        names.into_iter().for_each(|name| *name = project.normalize(name));
+    }
 }
 
 /// A script is only warned if the command moves a tag, or changes nothing, like a nightly backup of all stacks.
@@ -98,6 +119,7 @@ fn changed_objects(command: &mut Command) -> Result<Option<wire::StackOwnersRequ
         }
         Command::Container(Container::Rm { containers, .. }) => request.containers.clone_from(containers),
         Command::Rename(args) => request.containers.push(args.container.clone()),
+        Command::Rm(args) if args.targets.is_empty() => return Ok(None),
         Command::Rm(args) => {
             request.targets.clone_from(&args.targets);
             if args.volumes {
@@ -236,6 +258,16 @@ async fn add_default(command: &mut Command, options: &ConnectOptions) -> Result<
             targets.push(default().await?)
         }
         Command::Why(args) if args.target.is_none() && args.files.is_empty() => args.target = Some(default().await?),
+        Command::Rm(args) if args.targets.is_empty() => args.targets = removable_services(args.stop, options).await?,
+        // As in Compose, the list is empty if the project is not deployed.
+        Command::Ps(args) if is_selected() && args.target.is_none() => {
+            let filter = format!("stack={}", stack_or_current(None)?);
+            args.listing.filter.push(filter.parse().map_err(|help: &str| Error::Usage(help.to_owned()))?);
+        }
+        Command::Stats(Stats { targets, nodes: false, .. }) if is_selected() && targets.is_empty() => {
+            targets.push(default().await?);
+        }
+        Command::Events(Events { target: target @ None, .. }) if is_selected() => *target = Some(default().await?),
         Command::Ps(args) if args.compose && args.target.is_none() && current_if_readable().is_some() => {
             match io::stdout().is_terminal() {
                 true => args.target = Some(default().await?),
@@ -245,6 +277,14 @@ async fn add_default(command: &mut Command, options: &ConnectOptions) -> Result<
         _ => return Ok(false),
     }
     Ok(true)
+}
+
+/// The project's stopped services, or all of them.
+async fn removable_services(with_running: bool, options: &ConnectOptions) -> Result<Vec<String>, Error> {
+    let stack = stack_or_current(None)?;
+    let services = service_list::listed(&roster_client::control(options).await?, false).await?;
+    let own = services.iter().filter(|view| view.id.stack.as_str() == stack && (with_running || view.stopped));
+    Ok(own.map(|view| view.id.to_string()).collect())
 }
 
 /// The stack that a command names, or else the project's.

@@ -1,6 +1,6 @@
 //! The current project: the stack that `rctl apply` would deploy from this directory.
 
-use std::path::PathBuf;
+use std::{fs, path::PathBuf, sync::OnceLock};
 
 use roster_compose::{
     Loaded, Options,
@@ -9,11 +9,33 @@ use roster_compose::{
 
 use crate::{error::Error, git};
 
-/// `None`: there is neither a Compose file nor `COMPOSE_PROJECT_NAME`.
+/// The options before rctl's command, which every reader of the project uses.
+static SELECTION: OnceLock<Options> = OnceLock::new();
+
+/// Sets those options for the rest of the process. A missing file is an error at once, because a name would otherwise
+/// mean another stack's service.
+pub fn select(options: Options) -> Result<(), Error> {
+    let files = options.files.iter().filter(|file| file.as_os_str() != "-");
+    for path in files.chain(&options.env_files).chain(&options.project_directory) {
+        fs::metadata(path).map_err(|error| Error::io(format!("cannot read {}", path.display()), error))?;
+    }
+    SELECTION.get_or_init(|| options);
+    Ok(())
+}
+
+/// Whether options before the command name a project, so that the command is only about that one.
+pub fn is_selected() -> bool {
+    SELECTION.get().is_some_and(|options| {
+        !options.files.is_empty() || options.project_name.is_some() || options.project_directory.is_some()
+    })
+}
+
+/// `None`: there is neither a Compose file nor a project name.
 pub fn current() -> Result<Option<Outline>, Error> {
     let options = compose_options();
-    let name = options.environment.get("COMPOSE_PROJECT_NAME").and_then(|name| name.parse().ok());
-    Ok(outline(&[], &options)?.or(name.map(|name| Outline { name, services: Default::default() })))
+    let name = options.project_name.as_ref().or(options.environment.get("COMPOSE_PROJECT_NAME"));
+    let without_file = |name| Outline { name, services: Default::default(), renamed: Default::default() };
+    Ok(outline(&[], &options)?.or(name.and_then(|name| name.parse().ok()).map(without_file)))
 }
 
 /// For commands that also work without a project, so that a mistake in its file does not stop them.
@@ -29,11 +51,13 @@ pub fn load(files: &[PathBuf], mut options: Options, services: &[String]) -> Res
         let named = services.iter().filter_map(|name| project.services.remove(name));
         options.profiles.extend(named.flat_map(|service| service.inactive_profiles));
     }
+    options.services = services.to_vec();
     Ok(roster_compose::load(files, &options)?)
 }
 
 pub fn compose_options() -> Options {
-    Options { environment: Options::process_environment(), is_ignored: Some(git::is_ignored), ..Options::default() }
+    let selection = SELECTION.get().cloned().unwrap_or_default();
+    Options { environment: Options::process_environment(), is_ignored: Some(git::is_ignored), ..selection }
 }
 
 /// `web` for `web.2`.

@@ -7,13 +7,10 @@ use std::collections::BTreeSet;
 
 use roster_compose::build_spec::{BuildSpec, Named};
 use roster_ctl_common::error::Error;
-use roster_dockerfile::{Dockerfile, GitAddress, Graph, Options, Platform};
+use roster_dockerfile::{Dockerfile, GitAddress, References};
 use roster_model::image::ImageName;
 
 use super::git;
-
-/// `TARGETARCH` can select stages, and the node's architecture is not known here.
-const ARCHITECTURES: [&str; 7] = ["amd64", "arm64", "arm", "386", "riscv64", "ppc64le", "s390x"];
 
 #[derive(Debug, Default)]
 pub(super) struct Scope {
@@ -23,34 +20,16 @@ pub(super) struct Scope {
 
 impl Scope {
     pub(super) fn of(file: &Dockerfile, recipe: &BuildSpec) -> Self {
-        let mut scope = Self::default();
-        let mut options = Options {
-            target: Some(recipe.target.clone()).filter(|target| !target.is_empty()),
-            args: recipe.args.clone(),
-            ..Options::default()
-        };
-        for (name, context) in &recipe.contexts {
-            let mut named = roster_dockerfile::Named::Files;
+        let References { mut images, mut repositories } = recipe.references(file);
+        for context in recipe.contexts.values() {
             match context {
-                Named::Image(image) => {
-                    scope.registries.insert(ImageName::split(image).registry().to_owned());
-                    named = roster_dockerfile::Named::Image(image.clone());
-                }
-                Named::Git(address) => scope.repositories.extend(git::address(address).map(|address| address.url)),
+                Named::Image(image) => _ = images.insert(image.clone()),
+                Named::Git(address) => repositories.extend(git::address(address).map(|address| address.url)),
                 Named::Directory(_) | Named::Service(_) => {}
             }
-            options.contexts.insert(name.clone(), named);
         }
-        for platform in ARCHITECTURES.into_iter().filter_map(Platform::parse) {
-            // The node reports the error, if it occurs with its architecture.
-            let Ok(graph) = Graph::new(file.clone(), Options { platform, ..options.clone() }) else { continue };
-            let references = graph.references();
-            scope
-                .registries
-                .extend(references.images.iter().map(|image| ImageName::split(image).registry().to_owned()));
-            scope.repositories.extend(references.repositories);
-        }
-        scope
+        let registries = images.iter().map(|image| ImageName::split(image).registry().to_owned()).collect();
+        Self { registries, repositories }
     }
 
     /// The error is a warning for the user.

@@ -84,7 +84,6 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
     ("describe deployment", Same("inspect")),
     ("describe node", Same("node inspect")),
     // Changes with an exact rctl equivalent.
-    ("pull", Same("image pull")),
     ("rmi", Same("image rm")),
     ("container run", Same("run")),
     ("container create", Same("create")),
@@ -152,7 +151,7 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
         ),
     ),
     ("compose up", Same("up")),
-    ("compose down", Say("use `rctl down`")),
+    ("compose down", Same("down")),
     ("watch", Say("run `rctl apply SERVICE` after each edit")),
     ("compose config", Same("config")),
     ("compose ls", Same("services")),
@@ -162,18 +161,12 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
     ("compose stats", Same("stats")),
     ("compose events", Same("events")),
     ("compose images", Same("image ls")),
-    ("compose exec", Say("use `rctl exec -it {NAME} sh`, with any command instead of sh")),
-    ("compose run", Say("use `rctl run -it {NAME} sh`, with any command instead of sh")),
-    (
-        "compose start",
-        Say("`rctl start {NAME}` starts a stopped service or stack; `rctl apply FILE` deploys a Compose file"),
-    ),
-    ("compose stop", Say("`rctl stop {NAME}` stops a service or a stack, and keeps it")),
-    ("compose restart", Say("`rctl restart {NAME}` replaces the replicas of a service or a stack")),
-    (
-        "compose pull",
-        Say("`rctl apply FILE` pulls missing images; `rctl image pull IMAGE` fetches an image beforehand"),
-    ),
+    ("compose exec", Same("exec")),
+    ("compose run", Same("run")),
+    ("compose start", Same("start")),
+    ("compose stop", Same("stop")),
+    ("compose restart", Same("restart")),
+    ("compose pull", Same("pull")),
     // Docker's other objects and maintenance commands.
     ("secrets", Same("secret ls")),
     ("configs", Same("config ls")),
@@ -205,10 +198,8 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
 
 /// Options of other tools that an rctl command lacks: the command, the option's spellings, and the hint to print.
 pub(super) const OPTIONS: &[(&str, &[&str], &str)] = &[
-    ("apply", &["--force-recreate"], "`rctl restart` replaces all replicas"),
     ("apply", &["--no-deps"], "`rctl apply SERVICE` already leaves dependencies that are deployed unchanged"),
-    ("apply", &["--no-build", "--no-cache"], "unchanged build steps are cached; `rctl build --no-cache` repeats them"),
-    ("apply", &["--scale"], "use `rctl scale SERVICE=N`"),
+    ("apply", &["--no-cache"], "unchanged build steps are cached; `rctl build --no-cache` repeats them"),
     ("apply", &["--wait-timeout", "-t"], "use `--timeout DURATION`"),
     ("apply", &["--watch", "-w"], "run `rctl apply SERVICE` after each edit"),
     (
@@ -216,11 +207,9 @@ pub(super) const OPTIONS: &[(&str, &[&str], &str)] = &[
         &["--abort-on-container-exit", "--exit-code-from"],
         "`rctl run --rm SERVICE` exits with its program's code",
     ),
-    ("down", &["--rmi"], "`rctl image prune --all` removes the images that nothing uses"),
     ("exec", &["--index"], "name the replica, as in `rctl exec web.2 sh`"),
     ("logs", &["--index"], "name the replica, as in `rctl logs web.2`"),
     ("logs", &["--no-color"], "use `--color never`"),
-    ("run", &["--no-deps"], "omit it: dependencies are started only for a service that is not deployed"),
     ("run", &["--service-ports"], "a one-off task publishes no ports; `rctl port-forward` reaches it"),
     ("ps", &["--services"], "use `rctl services -q`"),
     ("ps", &["--status"], "use `--filter status=STATE`"),

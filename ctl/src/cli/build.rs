@@ -63,6 +63,9 @@ pub struct Build {
     /// Dockerfile from standard input [default: all services of the project]
     #[arg(value_name = "SERVICE|DIR", value_hint = clap::ValueHint::DirPath)]
     pub folder: Option<PathBuf>,
+    /// Further services of the project
+    #[arg(value_name = "SERVICE")]
+    pub services: Vec<String>,
     /// A name for the image; can be repeated
     #[arg(short, long = "tag", value_name = "NAME:TAG")]
     pub tags: Vec<String>,

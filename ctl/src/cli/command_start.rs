@@ -10,24 +10,27 @@ use clap::{Arg, ArgAction, Command};
 use super::settings::HEADING;
 
 /// After the service, earlier releases passed these options to the program.
-const ONLY_BEFORE_SERVICE: [&str; 3] = ["build", "no_tty", "yes"];
+const ONLY_BEFORE_SERVICE: [&str; 4] = ["build", "no_deps", "no_tty", "yes"];
 
-/// The index of the command's first word, after the program name and any global options.
+/// The index of the command's first word, after the program name and its options.
 pub(super) fn command_begins(grammar: &Command, words: &[OsString]) -> usize {
-    let takes_value = |name: &str| {
-        let arg = grammar.get_arguments().find(|arg| arg.get_long() == Some(name));
+    let takes_value = |word: &str| {
+        let is_named = |arg: &&Arg| match word.strip_prefix("--") {
+            Some(name) => has_long_name(arg, name),
+            None => arg.get_short().is_some_and(|letter| word == format!("-{letter}")),
+        };
+        let arg = grammar.get_arguments().find(is_named);
         arg.is_some_and(|arg| matches!(arg.get_action(), ArgAction::Set | ArgAction::Append))
     };
     let mut at = 1;
-    while let Some(word) = words.get(at) {
-        match word.to_str().and_then(|word| word.strip_prefix("--")) {
-            Some(name) if takes_value(name) => at += 2,
-            Some(_) => at += 1,
-            None if word.to_str().is_some_and(|word| word.starts_with('-')) => at += 1,
-            None => break,
-        }
+    while let Some(word) = words.get(at).map(|word| word.to_string_lossy()).filter(|word| word.starts_with('-')) {
+        at += 1 + usize::from(takes_value(&word));
     }
     at.min(words.len())
+}
+
+fn has_long_name(arg: &Arg, name: &str) -> bool {
+    arg.get_long() == Some(name) || arg.get_all_aliases().is_some_and(|aliases| aliases.contains(&name))
 }
 
 /// Inserts `--` before the program's first argument if that could be taken for an option. `at` is the index of the
@@ -35,7 +38,8 @@ pub(super) fn command_begins(grammar: &Command, words: &[OsString]) -> usize {
 pub(super) fn mark(grammar: &Command, words: &mut Vec<OsString>, at: usize) {
     let name = words.get(at).filter(|word| *word == "run" || *word == "create");
     let Some(command) = name.and_then(|name| grammar.find_subcommand(name)) else { return };
-    let all: Vec<&Arg> = command.get_arguments().chain(grammar.get_arguments()).collect();
+    let all: Vec<&Arg> =
+        command.get_arguments().chain(grammar.get_arguments().filter(|arg| arg.is_global_set())).collect();
     let target = skip_options(&all, words, at + 1, true);
     let Some(name) = words.get(target).and_then(|word| word.to_str()).filter(|word| !word.starts_with('-')) else {
         return;
@@ -61,11 +65,7 @@ pub(super) fn mark(grammar: &Command, words: &mut Vec<OsString>, at: usize) {
 /// option may be joined to its value, as in `-p80`.
 fn skip_options(options: &[&Arg], words: &[OsString], mut at: usize, attached: bool) -> usize {
     let short = |letter: char| options.iter().find(|arg| arg.get_short() == Some(letter));
-    let long = |name: &str| {
-        options
-            .iter()
-            .find(|arg| arg.get_long() == Some(name) || arg.get_all_aliases().is_some_and(|it| it.contains(&name)))
-    };
+    let long = |name: &str| options.iter().find(|arg| has_long_name(arg, name));
     let length = |word: &str| {
         if let Some(option) = word.strip_prefix("--") {
             let (name, has_value) = option.split_once('=').map_or((option, false), |(name, _)| (name, true));

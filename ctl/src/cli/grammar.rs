@@ -12,7 +12,6 @@ use super::{
     Cli,
     aliases::{self, Answer},
     command_start::{self, command_begins},
-    leading_options,
 };
 
 /// The command groups in `--help`. Every command is in exactly one.
@@ -70,7 +69,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Experiments", &["experiment", "fault"]),
     (
         "Images, networks, volumes, secrets",
-        &["build", "push", "search", "image", "commit", "network", "volume", "secret"],
+        &["build", "pull", "push", "search", "image", "commit", "network", "volume", "secret"],
     ),
     ("Cluster", &["ui", "node", "events", "incidents", "cluster", "token", "system", "docker-api"]),
     ("Users", &["user", "context", "login", "logout"]),
@@ -165,8 +164,6 @@ pub fn parse(mut words: Vec<OsString>) -> Result<Cli, Error> {
         return Ok(cli);
     }
     let grammar = command();
-    leading_options::move_behind_command(&grammar, &mut words)
-        .map_err(|error| Error::raw(ErrorKind::UnknownArgument, hint(&error.to_string())))?;
     for _ in 0..MAX_STEPS {
         let has_long_help = words.iter().any(|word| word == "--help");
         let parser = if has_long_help { grammar.clone() } else { with_short_help(grammar.clone()) };
@@ -215,7 +212,7 @@ fn option_hint(error: &Error, name: Option<&OsString>) -> Option<Error> {
     let hint = if option == "-H" {
         "use `--endpoint HOST:PORT` with `--credentials FILE`, or `--context NAME`"
     } else if option == "--project-name" || option == "-p" && short_means_project {
-        "to name the project's stack for every command, run `export COMPOSE_PROJECT_NAME=NAME`"
+        "put it before the command, as in `rctl -p NAME logs`"
     } else {
         let name = name?.to_str()?;
         let name = if name == "up" { "apply" } else { name };

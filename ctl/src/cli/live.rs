@@ -123,6 +123,9 @@ pub struct Run {
     /// For a service of the project: use its edited sources [default on a terminal, if it has `build`]
     #[arg(long)]
     pub build: bool,
+    /// Ignored: dependencies are started only for a service that is not deployed
+    #[arg(long, hide = true)]
+    no_deps: bool,
     /// If the service must be deployed first: take no snapshot of the volumes with `x-snapshots`
     #[arg(long)]
     pub no_snapshot: bool,
@@ -146,7 +149,7 @@ pub struct Process {
     /// Allocate a pseudo-terminal
     #[arg(short, long)]
     pub tty: bool,
-    /// Set an environment variable; without a value, take it from rctl's environment. Can be repeated
+    /// Set an environment variable; without a value, take it from rctl's environment or, for a service, the project's .env. Can be repeated
     #[arg(short, long, value_name = "NAME[=VALUE]")]
     pub env: Vec<String>,
     /// Run as this user (and group), by name or number

@@ -62,6 +62,14 @@ pub struct SpecFile {
     /// Use this `pull_policy` for all services. With `always`, databases get their tags' current images too
     #[arg(long, value_name = "POLICY")]
     pub pull: Option<PullPolicy>,
+
+    /// Build nothing: a service with `build` uses the available image of its name
+    #[arg(long)]
+    pub no_build: bool,
+
+    /// Use this number of replicas instead of the file's; can be repeated
+    #[arg(long, value_name = "SERVICE=N", value_parser = values::replicas)]
+    pub scale: Vec<(String, u32)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -163,11 +171,11 @@ impl Files {
 
 impl ComposeOptions {
     pub fn options(&self) -> Options {
-        Options {
-            profiles: self.profiles.clone(),
-            project_name: self.project_name.clone(),
-            env_files: self.env_files.clone(),
-            ..roster_ctl_common::project::compose_options()
-        }
+        let mut options = roster_ctl_common::project::compose_options();
+        options.profiles.extend(self.profiles.clone());
+        options.env_files.extend(self.env_files.clone());
+        // The command's own name may be from the environment, which an option overrides.
+        options.project_name = options.project_name.or_else(|| self.project_name.clone());
+        options
     }
 }

@@ -73,7 +73,7 @@ mod tests {
 
     fn blog(applied_stacks: &[&str]) -> Project {
         let services = [("web".to_owned(), Default::default())].into();
-        let outline = Some(Outline { name: "blog".parse().unwrap(), services });
+        let outline = Some(Outline { name: "blog".parse().unwrap(), services, renamed: Default::default() });
         Project { outline, applied_stacks: applied_stacks.iter().map(ToString::to_string).collect() }
     }
 

@@ -3,6 +3,7 @@
 mod closed_ports;
 mod colleagues;
 mod compose_habits;
+mod compose_scripts;
 mod data_risks;
 mod mistakes;
 mod ownership;

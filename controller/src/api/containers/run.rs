@@ -178,6 +178,7 @@ fn once(of: &ServiceSpec, request: wire::RunRequest) -> Result<ServiceSpec, Stat
         // enough.
         task.mounts.retain(|mount| !matches!(mount, Mount::Volume { name: None, .. }));
     }
+    task.environment_unset.retain(|name| !request.env.contains_key(name));
     task.environment.extend(request.env);
     // The service's address and aliases must not lead to the one-off.
     for connection in &mut task.networks {

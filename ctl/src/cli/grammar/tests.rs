@@ -325,16 +325,21 @@ fn a_project_name_that_a_command_lacks_points_to_the_variable() {
 }
 
 #[test]
-fn composes_options_mean_the_same_before_the_command() {
-    for (before, after) in [
-        ("-f a.yaml up -d", "up -f a.yaml -d"),
-        ("-f a.yaml --file=b.yaml --context lab -p shop up web", "up -f a.yaml -f b.yaml -p shop web"),
-        ("--context lab --profile tools --env-file .env.dev down -v", "down --profile tools --env-file .env.dev -v"),
-        ("--project-name shop apply", "apply -p shop"),
-        ("-f - plan", "plan -f -"),
-        ("-f run config", "config -f run"),
-    ] {
-        assert_eq!(format!("{:?}", parsed(before)), format!("{:?}", parsed(after)), "{before}");
+fn composes_options_before_any_command_select_the_project_and_leave_its_own_options_alone() {
+    let leading =
+        "-f a.yaml --file=run -p shop --context lab --profile tools --env-file e --project-directory d --ansi never";
+    for command in
+        ["up -d web", "logs -f web", "ps -f state=running", "run web -p 80", "build -f F .", "images", "rm -f"]
+    {
+        let cli = parse(words(&format!("{leading} {command}"))).unwrap();
+        assert_eq!(format!("{:?}", cli.command), format!("{:?}", parsed(command)), "{command}");
+        let options = cli.project.into_options();
+        assert_eq!(options.files, ["a.yaml", "run"].map(std::path::PathBuf::from));
+        assert_eq!((options.project_name.as_deref(), options.profiles), (Some("shop"), vec!["tools".to_owned()]));
+        assert_eq!((options.env_files, options.project_directory), (vec!["e".into()], Some("d".into())));
+    }
+    for line in ["-f", "-f a.yaml", "-p shop --profile"] {
+        assert!(parse(words(line)).is_err(), "{line}");
     }
 }
 
@@ -342,20 +347,4 @@ fn composes_options_mean_the_same_before_the_command() {
 fn a_misspelled_command_after_composes_options_is_named() {
     let error = parse(words("-f a.yaml lgos")).unwrap_err().to_string();
     assert!(error.contains("'lgos'") && error.contains("'logs'"), "{error}");
-}
-
-#[test]
-fn composes_options_before_other_commands_are_refused_with_the_variables_to_set() {
-    for (line, expected) in [
-        ("-f a.yaml build", "`export COMPOSE_FILE=a.yaml`"),
-        ("-f a.yaml -p shop -f b.yaml logs -f", "`export COMPOSE_FILE=a.yaml:b.yaml COMPOSE_PROJECT_NAME=shop`"),
-        ("--env-file $a run web", "`export COMPOSE_ENV_FILES='$a'`"),
-        ("-p shop rm web", "`export COMPOSE_PROJECT_NAME=shop`"),
-    ] {
-        let error = parse(words(line)).unwrap_err().to_string();
-        assert!(error.contains(expected), "{line}: {error}");
-    }
-    for line in ["-f", "-f a.yaml", "-p shop --profile"] {
-        assert!(parse(words(line)).is_err(), "{line}");
-    }
 }

@@ -10,7 +10,7 @@ use roster_proto::wire::{self, live_client::LiveClient, live_work::Work};
 
 use crate::{
     cli::Exec,
-    environment::environment,
+    environment::{environment, service_environment},
     live::{
         session::{Session, SessionResult},
         streams::{Streams, must_be_at_terminal},
@@ -29,9 +29,12 @@ pub(crate) async fn run(args: Exec, options: &ConnectOptions) -> Result<Outcome,
         false => Streams { input: inside.interactive || no_tty, tty: inside.tty }.with_defaults(is_service()).await,
     };
     must_be_at_terminal(terminal, input)?;
+    let has_bare_name = inside.env.iter().any(|variable| !variable.contains('='));
+    let env =
+        if has_bare_name && is_service().await { service_environment(&inside.env)? } else { environment(&inside.env)? };
     let program = wire::Program {
         args: command,
-        env: environment(&inside.env)?,
+        env,
         user: inside.user,
         working_dir: inside.workdir,
         input,

@@ -26,7 +26,7 @@ use super::create::create;
 use crate::{
     cli::{Run, Settings, Waiting},
     converge,
-    environment::environment,
+    environment::service_environment,
     live::{
         start::{Attachment, Ending, attend},
         streams::{self, Streams},
@@ -145,7 +145,7 @@ fn request(args: &Run) -> Result<wire::RunRequest, Error> {
         let (name, value) = variable.split_once('=').unwrap_or((&variable, ""));
         (name.to_owned(), value.to_owned())
     };
-    let env: BTreeMap<String, String> = environment(&process.env)?.into_iter().map(pair).collect_map();
+    let env: BTreeMap<String, String> = service_environment(&process.env)?.into_iter().map(pair).collect_map();
     let words = |values: Vec<String>| wire::StringList { values };
     Ok(wire::RunRequest {
         service: args.service.clone(),

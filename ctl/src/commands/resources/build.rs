@@ -46,12 +46,10 @@ fn needs_directory(args: &Build) -> bool {
 /// Whether the argument names a service of the project. For scripts, a directory of the same name takes precedence.
 fn is_service(args: &Build, directory: &Path) -> bool {
     let name = directory.to_string_lossy();
-    if needs_directory(args)
-        || !project::current_if_readable().is_some_and(|project| project.services.contains_key(&*name))
-    {
+    if needs_directory(args) || !project::current_if_readable().is_some_and(|project| project.has_service(&name)) {
         return false;
     }
-    let is_directory = directory.join("Dockerfile").is_file() && screen::width().is_none();
+    let is_directory = directory.join("Dockerfile").is_file() && screen::width().is_none() && !project::is_selected();
     if is_directory {
         notice::note(&format!("this builds the directory {name}; `rctl apply {name}` builds and deploys the service"));
     }
@@ -63,21 +61,17 @@ async fn of_file(args: &Build, names: &[String], connect_options: &ConnectOption
     if needs_directory(args) {
         return Err(Error::Usage("specify the build context directory, such as . for the current one".to_owned()));
     }
-    if names.is_empty() && Path::new("Dockerfile").is_file() && !roster_compose::is_here() {
+    if names.is_empty() && Path::new("Dockerfile").is_file() && !roster_compose::is_here() && !project::is_selected() {
         return Err(Error::Usage("there is no Compose file here: `rctl build .` builds the Dockerfile".to_owned()));
     }
     let mut sources = Sources::load(&[], project::compose_options(), names)?;
     sources.drop_unselected();
     let mut loaded = sources.loaded;
-    if let [name] = names
-        && loaded.builds.is_empty()
-    {
-        return Err(Error::Refused(format!("service {name} has no `build`; `rctl build ./{name}` builds a directory")));
-    }
+    // As in Compose, this is no error: a script may build before every start.
     if loaded.builds.is_empty() {
-        return Err(Error::Refused(
-            "no service of the Compose file has `build`; to build a directory, specify it".to_owned(),
-        ));
+        notice::note(
+            "there is nothing to build, because no such service has `build`; `rctl build ./DIR` builds a directory",
+        );
     }
     let choices = Choices {
         node: args.node.clone().unwrap_or_default(),
@@ -93,7 +87,7 @@ async fn of_file(args: &Build, names: &[String], connect_options: &ConnectOption
             write_out(&format!("built {}\n", spec.task.image))?;
         }
         // Without `image`, the service has no name that can be pushed.
-        let own = format!("{}-{service}", loaded.stack.name);
+        let own = loaded.default_image(service);
         for name in recipe.names.iter().filter(|name| args.push && **name != own) {
             write_out(&image_transfer::send(name.clone(), args.node.clone(), connect_options).await?)?;
         }
@@ -103,8 +97,9 @@ async fn of_file(args: &Build, names: &[String], connect_options: &ConnectOption
 
 pub(crate) async fn run(args: Build, connect_options: &ConnectOptions) -> Result<Outcome, Error> {
     let Some(directory) = &args.folder else { return of_file(&args, &[], connect_options).await };
-    if is_service(&args, directory) {
-        return of_file(&args, &[directory.display().to_string()], connect_options).await;
+    if !args.services.is_empty() || is_service(&args, directory) {
+        let names = [&[directory.display().to_string()], &args.services[..]].concat();
+        return of_file(&args, &names, connect_options).await;
     }
     let recipe = recipe(&args, directory)?;
     if args.push && recipe.names.is_empty() {
@@ -185,6 +180,7 @@ fn recipe(args: &Build, directory: &Path) -> Result<BuildSpec, Error> {
         labels: variables("--label", &args.labels)?,
         no_cache: args.no_cache,
         no_cache_filter: Vec::new(),
+        bases: Default::default(),
         pull: args.pull,
         platform: args.platform.clone().unwrap_or_default(),
         secrets: args.secrets.iter().map(|secret| self::secret(secret)).collect::<Result<_, _>>()?,

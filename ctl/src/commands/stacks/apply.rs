@@ -4,6 +4,7 @@ mod addresses;
 mod certificates;
 mod commit;
 mod data_nodes;
+mod recreate;
 pub(crate) mod review;
 mod risks;
 mod rollback;
@@ -46,7 +47,7 @@ pub(crate) async fn plan(args: Plan, options: &ConnectOptions) -> Result<Outcome
     ApplyGuard::new(&sources.loaded, options).await.warn(&client).await?;
     sources.prepare(Purpose::Plan, false, &mut client, options).await?;
     let (wanted, loaded) = (sources.wanted(), &sources.loaded);
-    let plan = request_plan(&mut client, &wanted, args.spec.prune).await?;
+    let plan = request_plan(&mut client, &wanted, sources.prunes()).await?;
     warn(warnings::check(&transport, &loaded.stack, &plan, |_| true, Some(&loaded.directory)).await);
     plan.files.iter().filter_map(FilePlan::reversion_warning).for_each(|warning| notice::warn(&warning));
     match args.output.output.document(&PlanView::from(&redacted(&plan, args.spec.reveal))) {
@@ -76,7 +77,7 @@ pub(crate) async fn apply(args: cli::Apply, options: &ConnectOptions) -> Result<
     let project = project?;
     let (wanted, loaded) = (sources.wanted(), &sources.loaded);
     let apply = Apply {
-        prune: args.spec.prune,
+        prune: sources.prunes(),
         force: args.force,
         skip_snapshots: args.no_snapshot,
         commit,
@@ -85,7 +86,10 @@ pub(crate) async fn apply(args: cli::Apply, options: &ConnectOptions) -> Result<
     };
     let mut review = Review::new(&transport, (!args.quiet).then_some(args.spec.reveal)).guard(guard).check(loaded);
     review = review.confirmed_by(&args.sure);
-    let (version, plan) = review.run(apply).await?;
+    let (mut version, plan) = review.run(apply).await?;
+    if args.force_recreate {
+        version = recreate::restart_unchanged(&transport, &loaded.stack, &plan, args.quiet).await?.unwrap_or(version);
+    }
     if !args.quiet {
         plan.services.iter().filter_map(open_connections_note).for_each(|note| notice::note(&note));
     }

@@ -1,5 +1,7 @@
 //! `down`: removes the project's stack, or some of its services.
 
+mod images;
+
 use roster_client::{ConnectOptions, owners};
 use roster_compose::outline::{self, Outline, outline};
 use roster_ctl_common::{
@@ -15,8 +17,18 @@ use crate::{
 };
 
 pub(crate) async fn run(args: DownStack, options: &ConnectOptions) -> Result<Outcome, Error> {
+    // Before the removal, so that a mistake in the file changes nothing.
+    let images = images::select(&args)?;
+    let outcome = remove_services(args, options).await?;
+    if outcome == Outcome::Done {
+        images::remove_unused(images, options).await?;
+    }
+    Ok(outcome)
+}
+
+async fn remove_services(args: DownStack, options: &ConnectOptions) -> Result<Outcome, Error> {
     let compose = args.reading.options();
-    let (stack, file) = match (&args.reading.project_name, outline(&args.files, &compose)) {
+    let (stack, file) = match (&compose.project_name, outline(&args.files, &compose)) {
         (Some(name), file) => (name.clone(), file.ok().flatten()),
         (None, file) => {
             let missing =
@@ -30,6 +42,7 @@ pub(crate) async fn run(args: DownStack, options: &ConnectOptions) -> Result<Out
     deployed.retain(|view| view.id.stack.as_str() == stack);
     let mut targets = Vec::new();
     for service in &args.services {
+        let service = &file.as_ref().map_or_else(|| service.clone(), |file| file.normalize(service));
         if deployed.iter().any(|view| view.id.name.as_str() == service) {
             targets.push(format!("{stack}/{service}"));
         } else if !has_service(file.as_ref(), service) {
@@ -56,7 +69,8 @@ pub(crate) async fn run(args: DownStack, options: &ConnectOptions) -> Result<Out
     if args.timeout.is_some() && !deployed.is_empty() {
         start_stop::stop(Stop { time: args.timeout, targets: targets.clone() }, options).await?;
     }
-    remove::run(Rm { targets, volumes: args.volumes, force: false, waiting: Waiting::default() }, options).await
+    remove::run(Rm { targets, volumes: args.volumes, force: false, stop: false, waiting: Waiting::default() }, options)
+        .await
 }
 
 fn has_service(file: Option<&Outline>, service: &str) -> bool {

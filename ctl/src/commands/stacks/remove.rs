@@ -38,6 +38,10 @@ fn steps_left_behind(to_remove: &[ToRemove], services: &[ServiceView]) -> Vec<To
 }
 
 pub(crate) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, Error> {
+    if args.targets.is_empty() {
+        notice::note("the project has no stopped services to remove");
+        return Ok(Outcome::Done);
+    }
     let transport = roster_client::connected(options).await?;
     let client = &mut roster_client::control_over(transport.clone());
     let (containers, services): (Vec<_>, Vec<_>) =

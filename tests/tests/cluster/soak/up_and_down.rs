@@ -30,7 +30,7 @@ pub(super) fn run(cluster: &TestCluster) {
     let file = path.to_string_lossy();
     for (deployments, flags) in [(1, &[][..]), (2, &["-v"])] {
         for _ in 0..2 {
-            retry(cluster, &["up", "-d", "-f", &file]);
+            retry(cluster, &["-f", &file, "up", "-d", "--scale", "app=1"]);
             assert_eq!(cluster.ok(&["exec", "habits/app", "cat", "/data/log"]), "migrated\n".repeat(deployments));
             until_listed(cluster, "the seeder to finish", &["services", "habits/seed"], |services| {
                 services.iter().any(|service| service["state"] == "finished")
