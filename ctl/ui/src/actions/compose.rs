@@ -1,4 +1,4 @@
-//! Reads a pasted Compose file as `rctl apply -` does, but without builds and sent files.
+//! Reads a pasted Compose file as `rctl apply -` does, but refuses one that needs builds or local files.
 
 use std::collections::BTreeSet;
 
@@ -32,8 +32,10 @@ pub(super) async fn load(
     if let Some(service) = loaded.builds.keys().next() {
         return Err(Error::invalid(format!("service {service} has `build`, which needs `rctl apply`")));
     }
-    if let Some(mount) = loaded.sent.first() {
-        return Err(Error::invalid(format!("service {} has `x-send`, which needs `rctl apply`", mount.service)));
+    let project_mounts = loaded.project_mounts.iter().map(|project| &project.mount);
+    if let Some(mount) = loaded.sent.iter().chain(project_mounts).chain(&loaded.home_mounts).next() {
+        let (service, source) = (&mount.service, mount.source.display());
+        return Err(Error::invalid(format!("service {service} mounts the local path {source}, which needs `rctl apply`")));
     }
     let mut warnings: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
     let report = |notice: Notice| warnings.push(notice.to_string());
