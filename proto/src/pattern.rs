@@ -1,5 +1,7 @@
 //! The regular expressions of `LogQuery.pattern`, which clients, controllers and agents must all read alike.
 
+use std::sync::LazyLock;
+
 pub use regex::bytes::Regex;
 use regex::bytes::RegexBuilder;
 
@@ -21,6 +23,14 @@ pub fn compile(pattern: &str) -> Result<Regex, PatternError> {
         return Err(PatternError::TooLong);
     }
     Ok(RegexBuilder::new(pattern).size_limit(MAX_SIZE).build()?)
+}
+
+/// Whether the line matches, as it was written or as a terminal shows it, without its colours.
+pub fn matches_line(pattern: &Regex, line: &[u8]) -> bool {
+    static ESCAPE_SEQUENCE: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"\x1b\[[0-?]*[ -/]*[@-~]").expect("the pattern is valid"));
+    pattern.is_match(line)
+        || line.contains(&0x1b) && pattern.is_match(&ESCAPE_SEQUENCE.replace_all(line, b"".as_slice()))
 }
 
 /// The pattern for lines that contain this text, in upper or lower case.

@@ -1,5 +1,7 @@
 //! Sends the lines of a log that a query selects, and lists the logs of a service.
 
+mod filter;
+
 use std::{collections::VecDeque, pin::pin};
 
 use futures::{StreamExt, TryStreamExt};
@@ -12,7 +14,7 @@ use roster_agent_containers::{
 };
 use roster_model::{id::TaskId, time::Timestamp};
 use roster_proto::{
-    pattern::{self, Regex},
+    pattern::{self, Regex, matches_line},
     wire::{self, container_answer::Answer},
 };
 use roster_shim::clock::boot_time_of;
@@ -20,6 +22,7 @@ use roster_util::error::Chain;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use self::filter::LineFilter;
 use crate::{clock, session::Failure};
 
 /// Logs per message of a listing.
@@ -33,9 +36,7 @@ pub(super) async fn send(
 ) -> Result<(), Failure> {
     let pattern = query.pattern.as_deref().map(pattern::compile).transpose();
     let pattern = pattern.map_err(|error| Failure::Invalid(error.to_string()))?;
-    let wire::LogQuery { since, until, tail, follow, .. } = query;
-    // A pattern may span the parts of a line.
-    let unfinished_lines = query.unfinished_lines && pattern.is_none();
+    let wire::LogQuery { since, until, tail, follow, unfinished_lines, .. } = query;
     let query = LogQuery { since: since.map(Timestamp), until: until.map(Timestamp), tail, follow, unfinished_lines };
     let stop = CancellationToken::new();
     let end = async {
@@ -68,17 +69,18 @@ async fn forward(
         // A failed send means that the caller has disconnected.
         _ = batches.send(wire::LogLines { lines: Vec::new(), rotated_before: Some(first.0) }).await;
     }
+    let mut filter = pattern.map(LineFilter::new);
     let mut read = pin!(read_logs(source, query, stop));
     while let Some(lines) = read.next().await {
-        let mut lines = lines?;
+        let lines = lines?;
         let rotated_before = lines.iter().find(|line| line.follows_gap).map(|line| line.nanos / 1000);
-        if let Some(pattern) = &pattern {
-            lines.retain(|line| pattern.is_match(&line.line));
-            // The rest of a very long line may not match.
-            lines.iter_mut().for_each(|line| line.partial = false);
-            skip -= lines.drain(..skip.min(lines.len())).count();
-        }
-        let batch = wire::LogLines { lines: lines.into_iter().map(to_wire).collect(), rotated_before };
+        let lines = lines.into_iter().map(to_wire);
+        let mut lines: Vec<wire::LogLine> = match &mut filter {
+            Some(filter) => lines.filter_map(|line| filter.select(line)).collect(),
+            None => lines.collect(),
+        };
+        skip -= lines.drain(..skip.min(lines.len())).count();
+        let batch = wire::LogLines { lines, rotated_before };
         if (!batch.lines.is_empty() || rotated_before.is_some()) && batches.send(batch).await.is_err() {
             break;
         }
@@ -117,7 +119,7 @@ async fn last_matches(
     let mut read = pin!(read_logs(source.clone(), LogQuery { follow: false, ..all }, CancellationToken::new()));
     let mut last: VecDeque<(u64, usize)> = VecDeque::new();
     while let Some(lines) = read.next().await {
-        for micros in lines?.iter().filter(|line| pattern.is_match(&line.line)).map(|line| line.nanos / 1000) {
+        for micros in lines?.iter().filter(|line| matches_line(pattern, &line.line)).map(|line| line.nanos / 1000) {
             let before = last.back().filter(|(previous, _)| *previous == micros).map_or(0, |(_, before)| before + 1);
             last.push_back((micros, before));
             if last.len() as u64 > tail {

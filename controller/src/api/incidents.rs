@@ -12,7 +12,8 @@ pub(super) fn listed(
     selection: &Selection,
     since: Timestamp,
 ) -> wire::IncidentsResponse {
-    let over = state.incidents.iter().map(|incident| Incident::clone(incident));
+    let ended = |incident: &Incident| Incident { is_removed: incident.successor.is_none(), ..incident.clone() };
+    let over = state.incidents.iter().map(|incident| ended(incident));
     let is_asked_for = |incident: &Incident| incident.at >= since && selection.has_incident(incident);
     let mut incidents: Vec<Incident> = over.chain(open).filter(is_asked_for).collect();
     // Long incidents are added to the state late.

@@ -137,8 +137,6 @@ pub struct Apply<'a> {
     pub commit: Option<GitCommit>,
     /// The names of the variables that the Compose file has had values for. `None`: the stored ones stay.
     pub variables: Option<BTreeSet<String>>,
-    /// The `base` of a plan that the user has confirmed. If the stack has changed since, the apply fails with `ABORTED`.
-    pub confirmed_base: Option<Version>,
 }
 
 impl<'a> Apply<'a> {
@@ -151,7 +149,6 @@ impl<'a> Apply<'a> {
             project: None,
             commit: None,
             variables: None,
-            confirmed_base: None,
         }
     }
 
@@ -162,7 +159,7 @@ impl<'a> Apply<'a> {
         observer: &mut O,
     ) -> Result<(Version, StackPlan), O::Error> {
         let mut client = crate::control_over(transport.clone());
-        let mut plans_left = if self.confirmed_base.is_some() { 1 } else { MAX_PLANS };
+        let mut plans_left = MAX_PLANS;
         let mut needs_snapshots = !self.skip_snapshots;
         loop {
             plans_left -= 1;
@@ -192,7 +189,7 @@ impl<'a> Apply<'a> {
             stack,
             prune: self.prune,
             force: self.force,
-            base: Some(self.confirmed_base.unwrap_or(plan.base).into()),
+            base: Some(plan.base.into()),
             project: self.project.clone(),
             commit: self.commit.clone().map(Into::into),
             variables: self.variables.clone().map(|names| wire::VariableNames { names: names.into_iter().collect() }),

@@ -40,6 +40,7 @@ pub fn table(incidents: &[Incident], now: Timestamp) -> Table {
     let or_dash = |node: Option<String>| node.unwrap_or_else(|| "-".to_owned());
     for incident in incidents {
         let to: Cell = match &incident.successor {
+            None if incident.is_removed => "removed".into(),
             None => Cell::styled("not up", BUSY),
             Some(successor) => or_dash(successor.node.as_ref().map(ToString::to_string)).into(),
         };

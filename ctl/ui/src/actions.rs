@@ -1,16 +1,16 @@
 //! Plans and makes changes. The page shows an action's plan, and runs the action once the user has confirmed it.
 
 mod action;
+mod base;
 mod compose;
 mod drain;
 
 use std::collections::BTreeMap;
 
 use axum::{Json, extract::State};
-use prost::Message;
 use roster_client::{
     all,
-    apply::{Apply, DueSnapshots, StackSource, Unattended, request_plan},
+    apply::{Apply, DueSnapshots, StackSource, request_plan},
     images::Purpose,
     lookup, owners,
     warnings::{Warning, check},
@@ -18,7 +18,7 @@ use roster_client::{
 use roster_compose::Loaded;
 use roster_model::{
     collect::CollectBTree,
-    id::Version,
+    fault::{MILLION, USUAL_LIMIT},
     report::{FilePlan, NetworkPlan, ServicePlan, ServiceView},
 };
 use roster_proto::wire::{
@@ -26,9 +26,11 @@ use roster_proto::wire::{
 };
 use roster_views::plan::{PlanView, ServicePlanView};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
-use self::action::{Action, Target};
+use self::{
+    action::{Action, Target},
+    base::Confirmation,
+};
 use crate::{
     app::{App, Shared},
     error::{Error, Result},
@@ -43,30 +45,14 @@ pub(crate) struct Plan {
     files: Vec<FilePlan>,
     snapshots: BTreeMap<String, String>,
     warnings: Vec<String>,
-    /// Only for an apply or a rollback.
-    base: Option<Base>,
-}
-
-/// What a plan is valid for.
-#[derive(Deserialize, Serialize)]
-struct Base {
-    version: u64,
-    /// The same text gives another spec once a tag has moved, or a file that it names has changed.
-    spec: String,
-}
-
-fn digest(wanted: &StackSource) -> String {
-    let spec = match wanted {
-        StackSource::File(stack) | StackSource::Services(stack, _) => stack.encode_to_vec(),
-        StackSource::Earlier(earlier) => earlier.encode_to_vec(),
-    };
-    hex::encode(Sha256::digest(spec))
+    /// What the plan is valid for: see [`base`].
+    base: String,
 }
 
 #[derive(Deserialize)]
 pub(crate) struct Confirmed {
     action: Action,
-    base: Option<Base>,
+    base: String,
 }
 
 /// The call to the controller that an action stands for.
@@ -76,7 +62,7 @@ enum Call {
     Drain(String),
     RemoveContainer(String),
     Kill(String),
-    BeginFault(Fault, u32),
+    BeginFault(wire::BeginFaultRequest),
     EndFault(String),
 }
 
@@ -114,15 +100,15 @@ async fn call(app: &App, action: Action, purpose: Purpose) -> Result<Call> {
             availability: Availability::Active.into(),
         })),
         Action::Kill { replica } => Call::Kill(replica),
-        Action::Freeze { replica, seconds } => Call::BeginFault(
-            Fault::Squeeze(wire::SqueezeFault { target: replica, nano_cpus: 0, freeze: true }),
-            seconds,
-        ),
-        Action::Cut { node, seconds } => Call::BeginFault(Fault::Cut(wire::CutFault { node, from: None }), seconds),
-        Action::Loss { node, percent, seconds } => {
-            let loss = u32::from(percent) * 10_000;
-            Call::BeginFault(Fault::Slow(wire::SlowFault { node, loss, ..Default::default() }), seconds)
+        Action::Freeze { replica, seconds } => {
+            begin_fault(Fault::Squeeze(wire::SqueezeFault { target: replica, nano_cpus: 0, freeze: true }), seconds)?
         }
+        Action::Cut { node, seconds } => begin_fault(Fault::Cut(wire::CutFault { node, from: None }), seconds)?,
+        Action::Loss { node, percent: percent @ 1..=100, seconds } => {
+            let loss = percent * (MILLION / 100);
+            begin_fault(Fault::Slow(wire::SlowFault { node, loss, ..Default::default() }), seconds)?
+        }
+        Action::Loss { .. } => return Err(Error::invalid("Percent must be from 1 to 100.")),
         Action::EndFault { id } => Call::EndFault(id),
     })
 }
@@ -134,16 +120,26 @@ fn filter(target: Target) -> wire::Filter {
     }
 }
 
-async fn preview(app: &App, change: Change) -> Result<Vec<ServicePlanView>> {
-    let response = app.control().preview(wire::PreviewRequest { change: Some(change), ..Default::default() }).await?;
-    let mut services: Vec<ServicePlan> = all(response.into_inner().services)?;
-    services.iter_mut().for_each(ServicePlan::hide_values);
-    Ok(services.iter().map(ServicePlanView::from).collect())
+fn begin_fault(fault: Fault, seconds: u64) -> Result<Call> {
+    let limit = USUAL_LIMIT.as_secs();
+    if !(1..=limit).contains(&seconds) {
+        return Err(Error::invalid(format!(
+            "Seconds must be from 1 to {limit}. `rctl fault` can inject longer faults."
+        )));
+    }
+    Ok(Call::BeginFault(wire::BeginFaultRequest { fault: Some(fault), lasts: seconds * 1_000_000, long: false }))
 }
 
-/// The full names of the services that the change affects. A stack's name alone could also be that of a service.
-async fn affected(app: &App, change: Change) -> Result<Vec<String>> {
-    Ok(preview(app, change).await?.into_iter().map(|plan| plan.service).collect())
+/// The services that a call affects. An apply has a plan of its own, and a fault has none.
+async fn preview(app: &App, call: &Call) -> Result<Vec<ServicePlan>> {
+    let change = match call {
+        Call::Change(change) => change.clone(),
+        Call::RemoveContainer(id) => Change::Remove(lookup::by_service(id)),
+        Call::Drain(node) => return drain::plan(app, node).await,
+        Call::Apply { .. } | Call::Kill(_) | Call::BeginFault(_) | Call::EndFault(_) => return Ok(Vec::new()),
+    };
+    let response = app.control().preview(wire::PreviewRequest { change: Some(change), ..Default::default() }).await?;
+    Ok(all(response.into_inner().services)?)
 }
 
 pub(crate) async fn plan(State(app): Shared, Json(action): Json<Action>) -> Result<Json<Plan>> {
@@ -162,24 +158,17 @@ pub(crate) async fn plan(State(app): Shared, Json(action): Json<Action>) -> Resu
                 let others = report.warnings.iter().filter(|warning| !matches!(warning, Warning::Planned(..)));
                 warnings.extend(others.map(ToString::to_string));
             }
+            let base = base::for_apply(&app, &wanted, &plan).await?;
             plan.services.iter_mut().for_each(ServicePlan::hide_values);
-            let PlanView { base, services, networks, files, snapshots, .. } = PlanView::from(&plan);
-            Plan {
-                command,
-                services,
-                networks,
-                files,
-                snapshots,
-                warnings,
-                base: Some(Base { version: base, spec: digest(&wanted) }),
-            }
+            let PlanView { services, networks, files, snapshots, .. } = PlanView::from(&plan);
+            Plan { command, services, networks, files, snapshots, warnings, base }
         }
-        Call::Change(change) => Plan { command, services: preview(&app, change).await?, ..Plan::default() },
-        Call::Drain(node) => Plan { command, services: drain::plan(&app, &node).await?, ..Plan::default() },
-        Call::RemoveContainer(id) => {
-            Plan { command, services: preview(&app, Change::Remove(lookup::by_service(&id))).await?, ..Plan::default() }
+        call => {
+            let mut services = preview(&app, &call).await?;
+            let base = base::for_services(&app, &services).await?;
+            services.iter_mut().for_each(ServicePlan::hide_values);
+            Plan { command, services: services.iter().map(ServicePlanView::from).collect(), base, ..Plan::default() }
         }
-        Call::Kill(_) | Call::BeginFault(..) | Call::EndFault(_) => Plan { command, ..Plan::default() },
     };
     selected.targets.extend(plan.services.iter().map(|planned| planned.service.clone()));
     plan.warnings.extend(owners::warnings(&app.control(), selected, None).await?.into_values());
@@ -194,18 +183,21 @@ pub(crate) async fn run(
     let (mut control, mut faults) = (app.control(), roster_client::faults_over(app.transport.clone()));
     let mut failures = Vec::new();
     let mut warnings = Vec::new();
-    match call(&app, action, Purpose::Apply).await? {
+    let call = call(&app, action, Purpose::Apply).await?;
+    let affected = preview(&app, &call).await?;
+    let mut confirmation = Confirmation { app: &app, base: &base };
+    if !matches!(call, Call::Apply { .. }) {
+        confirmation.check(&base::for_services(&app, &affected).await?)?;
+    }
+    // The services' full names are the targets, because a stack's name could also be that of a service.
+    let targets: Vec<String> = affected.iter().map(|plan| plan.service.to_string()).collect();
+    match call {
         Call::Apply { wanted, prune, file, .. } => {
-            let base = base.ok_or_else(|| Error::invalid("an apply needs the `base` of its plan"))?;
-            if base.spec != digest(&wanted) {
-                return Err(tonic::Status::aborted("an image or a file has changed since the plan").into());
-            }
             let variables = match file {
                 Some(file) => Some(compose::check_variables(&app, &file).await?),
                 None => None,
             };
-            let apply = Apply { prune, variables, confirmed_base: Some(Version(base.version)), ..Apply::new(&wanted) };
-            apply.run(&app.transport, &mut Unattended).await?;
+            Apply { prune, variables, ..Apply::new(&wanted) }.run(&app.transport, &mut confirmation).await?;
         }
         Call::Change(Change::Scale(request)) => _ = control.scale(request).await?,
         Call::Change(Change::Rollout(request)) => {
@@ -220,8 +212,7 @@ pub(crate) async fn run(
         Call::Change(Change::Restart(service)) => {
             app.containers().restart(wire::RestartRequest { targets: vec![service] }).await?;
         }
-        Call::Change(change @ Change::Stop(_)) => {
-            let targets = affected(&app, change).await?;
+        Call::Change(Change::Stop(_)) => {
             let request = wire::ListServicesRequest { filter: None, containers: true };
             let mut views: Vec<ServiceView> = all(roster_client::services(&control, request).await?.services)?;
             views.retain(|view| targets.contains(&view.id.to_string()));
@@ -231,8 +222,7 @@ pub(crate) async fn run(
             });
             stopping.await.map_err(|error| tonic::Status::internal(error.to_string()))??;
         }
-        Call::Change(change @ Change::Start(_)) => {
-            let targets = affected(&app, change).await?;
+        Call::Change(Change::Start(_)) => {
             app.containers().start(wire::StartRequest { targets, ..Default::default() }).await?;
         }
         Call::Change(Change::Remove(wire::Filter { service: Some(service), .. })) => {
@@ -249,10 +239,7 @@ pub(crate) async fn run(
             let request = wire::KillRequest { targets: vec![replica], signal: "SIGKILL".to_owned() };
             failures = app.containers().kill(request).await?.into_inner().failures;
         }
-        Call::BeginFault(fault, seconds) => {
-            let lasts = u64::from(seconds) * 1_000_000;
-            faults.begin(wire::BeginFaultRequest { fault: Some(fault), lasts, long: false }).await?;
-        }
+        Call::BeginFault(request) => _ = faults.begin(request).await?,
         Call::EndFault(id) => {
             failures = faults.end(wire::EndFaultsRequest { ids: vec![id] }).await?.into_inner().failures
         }

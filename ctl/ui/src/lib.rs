@@ -64,6 +64,7 @@ impl Server {
             .route("/last-lines", get(logs::last_lines))
             .route("/spec", get(reads::spec))
             .route("/choices", get(reads::choices))
+            .route("/drain-reasons", get(reads::drain_reasons))
             .route("/owners", get(reads::owners))
             .route("/owner-warnings", get(reads::owner_warnings))
             .route("/revisions", get(reads::revisions))

@@ -62,6 +62,8 @@ pub(crate) struct Line {
     at: String,
     replica: String,
     text: String,
+    /// The replica's next `Line` continues this one.
+    partial: bool,
 }
 
 impl Line {
@@ -73,7 +75,8 @@ impl Line {
     fn new(run: &Run, line: &wire::LogLine) -> Self {
         let mut text = String::from_utf8_lossy(&line.line[..line.line.len().min(LINE_BYTES)]).into_owned();
         text.extend((line.line.len() > LINE_BYTES).then_some('…'));
-        Self { nanos: line.nanos, at: Timestamp(line.nanos / 1_000).to_string(), replica: replica(run), text }
+        let at = Timestamp(line.nanos / 1_000).to_string();
+        Self { nanos: line.nanos, at, replica: replica(run), text, partial: line.partial }
     }
 }
 
@@ -122,7 +125,7 @@ async fn read(app: &App, filter: Filter, range: Range, lines: Lines, follow: boo
         tail: lines.tail,
         follow,
         pattern,
-        unfinished_lines: false,
+        unfinished_lines: true,
     });
     let request = wire::LogsRequest {
         filter: filter.into(),

@@ -12,15 +12,17 @@ use roster_model::{
     collect::CollectBTree,
     fault::Fault,
     incident::Incident,
-    node::{Node, NodeState},
+    node::{Availability, Node, NodeState},
     report::{ImageInfo, NetworkInfo, Revision, ServicePlan, ServiceView},
     spec::sent_files::NAME_PREFIX,
+    task::Task,
     time::Timestamp,
     to_compose,
 };
 use roster_proto::{call, wire};
 use roster_views::{
     cluster::ClusterView,
+    drain,
     event::{Placed, PlacedView},
     failed_requests::FailedRequestsView,
     fault::FaultView,
@@ -87,6 +89,30 @@ pub(crate) async fn choices(
     let choices = app.control().choices(wire::ChoicesRequest { filter: filter.into() }).await?.into_inner().choices;
     let view = |(task, choice)| Ok((task, ChoiceView::from(&Choice::try_from(choice)?)));
     choices.into_iter().map(view).try_collect_map().map(Json)
+}
+
+/// Why replicas stay on a node, by `STACK/SERVICE.SLOT`. Before a drain, this lists only those that never move.
+pub(crate) async fn drain_reasons(
+    State(app): Shared,
+    Query(filter): Query<Filter>,
+) -> Result<Json<BTreeMap<String, String>>> {
+    let control = app.control();
+    let nodes: Vec<Node> = all(roster_client::nodes(&control).await?.nodes)?;
+    let is_drained =
+        |node: &Node| Some(node.id.as_str()) == filter.node.as_deref() && node.availability == Availability::Drain;
+    let is_drained = nodes.iter().any(is_drained);
+    let request = wire::ListTasksRequest { filter: filter.into(), all: true };
+    let tasks: Vec<Task> = all(roster_client::tasks(&control, request).await?.tasks)?;
+    let request = wire::ListServicesRequest::default();
+    let services: Vec<ServiceView> = all(roster_client::services(&control, request).await?.services)?;
+    let explain = |task: &Task| {
+        let reason = match is_drained {
+            true => drain::explain_wait(task, &services, ToString::to_string),
+            false => drain::explain_never_moved(task, &services)?,
+        };
+        Some((format!("{}.{}", task.service, task.slot), reason))
+    };
+    Ok(Json(tasks.iter().filter(|task| !task.status.state.is_terminal()).filter_map(explain).collect_map()))
 }
 
 /// The last user of each stack, if there are several users.

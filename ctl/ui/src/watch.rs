@@ -1,11 +1,12 @@
 //! Streams the services, tasks and nodes to the page, and then only what changes.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, pin::pin, time::Duration};
 
 use axum::{
     extract::{State, WebSocketUpgrade},
     response::Response,
 };
+use futures::StreamExt;
 use roster_model::{collect::CollectBTree, node::Node, report::ServiceView, task::Task};
 use roster_proto::wire::{self, inventory_change, inventory_client::InventoryClient};
 use roster_views::{
@@ -23,6 +24,9 @@ use crate::{
     error::Result,
     socket::{self, Outgoing},
 };
+
+/// The page marks its data as old after several of these without a message.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// An object by its key. `None`: it was removed.
 #[derive(Serialize)]
@@ -74,15 +78,33 @@ pub(crate) async fn open(State(app): Shared, upgrade: WebSocketUpgrade) -> Respo
 
 async fn relay(app: &App, page: &mut Outgoing) -> Result<()> {
     let mut client = InventoryClient::new(app.transport.clone());
-    let wire::InventoryVersion { access, cluster, caller, .. } =
+    let wire::InventoryVersion { access, cluster, caller, leader, .. } =
         client.version(wire::InventoryVersionRequest {}).await?.into_inner();
+    page.json(json!({"leader": leader})).await;
     let mut stream = client.follow(wire::FollowInventoryRequest {}).await?.into_inner();
-    while let Some(wire::InventoryChanges { changes, more, .. }) = stream.message().await? {
-        let changes = changes.into_iter().filter_map(|change| convert(change.change?).transpose());
-        let changes = changes.collect::<Result<_>>()?;
-        page.json(Update { changes, more, access: &access, cluster: &cluster, caller: &caller }).await;
+    let mut heartbeats = pin!(futures::stream::unfold(client, |mut client| async move {
+        tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+        Some((client.version(wire::InventoryVersionRequest {}).await, client))
+    }));
+    let mut streamed_version = 0;
+    loop {
+        tokio::select! {
+            message = stream.message() => {
+                let Some(wire::InventoryChanges { version, changes, more }) = message? else { return Ok(()) };
+                let changes = changes.into_iter().filter_map(|change| convert(change.change?).transpose());
+                let changes = changes.collect::<Result<_>>()?;
+                page.json(Update { changes, more, access: &access, cluster: &cluster, caller: &caller }).await;
+                streamed_version = version;
+            }
+            Some(heartbeat) = heartbeats.next() => {
+                let current = heartbeat?.into_inner();
+                // Another controller may have answered, while the one that streams the changes hangs.
+                if streamed_version >= current.version {
+                    page.json(json!({"leader": current.leader})).await;
+                }
+            }
+        }
     }
-    Ok(())
 }
 
 #[derive(Serialize)]

@@ -291,17 +291,17 @@ services:
 
   await go("stacks/blog");
   await click("Stop");
-  await confirm(/stop\s+blog\/web\.1/, "rctl stop blog");
+  await confirm(/stop\s+blog\/web\.1/, "rctl stop blog/");
   await row("blog/web", "Stopped");
   await click("Start");
-  await confirm(/start\s+blog\/web\.1/, "rctl start blog");
+  await confirm(/start\s+blog\/web\.1/, "rctl start blog/");
   await row("blog/web", "1/1");
   await click("Remove");
   await see(/stop\s+blog\/web\.1/, "dialog");
   await see("Remove blog", "dialog .danger");
   await audit("remove");
   assert.match(await ask("rctl", "services"), /blog/);
-  await confirm("rctl rm blog");
+  await confirm("rctl rm blog/");
   await see("does not exist");
   await visit("services/blog/backup/logs", "saved");
 }
@@ -434,7 +434,7 @@ async function rights() {
   const scale = () =>
     page.evaluate(async () => {
       const { call } = await import("/api.js");
-      return call("run", { action: { kind: "scale", service: "shop/api", replicas: 9 } }).catch((error) => error.message);
+      return call("run", { action: { kind: "scale", service: "shop/api", replicas: 9 }, base: "" }).catch((error) => error.message);
     });
   for (const [options, refusal] of [[["ui"], /read-only/], [["ui-as-viewer", "--write"], /operator/]]) {
     const address = await ask(...options);

@@ -1,14 +1,15 @@
 // The dialog that shows an action's plan and its rctl command, and runs it once the user confirms.
 
 import { html, nothing } from "./vendor/lit-html.js";
-import { Stale, call, messageOf } from "./api.js";
+import { call, messageOf } from "./api.js";
 import { differences, failure, note } from "./components.js";
 import { plural, why } from "./format.js";
-import { changed, mayWrite, state } from "./store.js";
+import { changed, currentTasks, mayWrite, resource, serviceOf, state } from "./store.js";
 
 /** The number of replicas that a plan lists for each service. */
 const MAX_SLOTS = 50;
-const MAX_PLANS = 5;
+/** The labels of the fields of an action that the user may edit. */
+const NUMBERS = { replicas: "Replicas", percent: "Percent", seconds: "Seconds" };
 /** The actions that delete something or interrupt a service. Their buttons are red. */
 const DESTRUCTIVE = new Set(["remove", "stop", "kill", "freeze", "cut", "loss"]);
 
@@ -17,26 +18,28 @@ const DESTRUCTIVE = new Set(["remove", "stop", "kill", "freeze", "cut", "loss"])
  * @property {string} title Also the label of the button that confirms it.
  * @property {Record<string, unknown>} action
  * @property {string} [effect] What happens, if the plan does not say it.
- * @property {Record<string, string>} [numbers] The labels of the action's numbers that the user may edit.
  * @property {() => void} [done]
  */
 
-/** @type {(Proposal & {plan?: Plan, error?: string, isRunning?: boolean, specVersion?: number}) | null} */
+/** @type {(Proposal & {plan?: Plan, error?: string, isRunning?: boolean}) | null} */
 let open = null;
 
 const element = () => /** @type {HTMLDialogElement} */ (document.querySelector("dialog"));
 
 /** @param {Proposal} proposal */
-const specVersion = ({ action }) => state.services.get(`${action.service}`)?.spec_version;
-
-/** @param {Proposal} proposal */
 const buttonClass = ({ action }) => (DESTRUCTIVE.has(`${action.kind}`) ? "danger" : "");
 
 /** @param {Proposal} proposal @param {string} [error] */
-export async function propose(proposal, error) {
-  const shown = (open = /** @type {NonNullable<typeof open>} */ ({ ...proposal, plan: undefined, isRunning: false, error, specVersion: specVersion(proposal) }));
+function show(proposal, error) {
+  open = { ...proposal, plan: undefined, isRunning: false, error };
   changed();
-  if (!element().open) requestAnimationFrame(() => element().showModal());
+  requestAnimationFrame(() => element().open || element().showModal());
+  return open;
+}
+
+/** @param {Proposal} proposal @param {string} [error] */
+export async function propose(proposal, error) {
+  const shown = show(proposal, error);
   try {
     shown.plan = await call("plan", proposal.action);
   } catch (error) {
@@ -45,41 +48,29 @@ export async function propose(proposal, error) {
   changed();
 }
 
-/**
- * Any change of the stack makes a plan stale. If planning again gives the same plan, the confirmation still holds.
- * @param {unknown} action @param {Plan} plan @param {number} attempts @returns {Promise<string[]>} Warnings.
- */
-async function run(action, plan, attempts) {
-  try {
-    return await call("run", { action, base: plan.base });
-  } catch (error) {
-    if (!(error instanceof Stale) || attempts === 1) throw error;
-    const fresh = await call("plan", action);
-    if (JSON.stringify({ ...fresh, base: plan.base }) !== JSON.stringify(plan)) throw error;
-    return await run(action, fresh, attempts - 1);
-  }
-}
-
-/** @param {Event} event */
+/** The dialog may be closed while the action runs. A failure or a warning opens it again. @param {Event} event */
 async function confirm(event) {
   event.preventDefault();
   const shown = open;
   if (!shown?.plan || shown.isRunning) return;
-  // Otherwise "Resume" could roll out a version that the user has not seen.
-  if (shown.specVersion !== specVersion(shown)) return propose(shown, "The service was updated meanwhile. Check the plan again.");
   shown.isRunning = true;
   changed();
   try {
-    const warnings = await run(shown.action, shown.plan, MAX_PLANS);
-    if (warnings.length) {
-      open = { ...shown, plan: undefined, isRunning: false, error: `The change was made, but ${warnings.join("\n")}` };
-      changed();
-    } else if (open === shown) element().close();
+    const warnings = await call("run", { action: shown.action, base: shown.plan.base });
+    if (warnings.length) show(shown, `The change was made, but ${warnings.join("\n")}`);
+    else if (open === shown) element().close();
+    else return;
     shown.done?.();
   } catch (error) {
     // The plan may be stale, so the user has to confirm a new one.
     await propose(shown, messageOf(error));
   }
+}
+
+/** @param {Plan} plan */
+function progress({ services }) {
+  const running = currentTasks().filter((task) => task.state === "Running" && services.some(({ service }) => service === serviceOf(task)));
+  return html`<p role="status">In progress${services.length ? `, with ${plural(running.length, "replica")} running` : ""}. It continues if you close this dialog.</p>`;
 }
 
 /** A button, if the user may write. @param {string} label @param {Proposal} proposal */
@@ -124,7 +115,7 @@ function servicePlan(plan, drained) {
     <ul class="slots">
       ${slots.slice(0, MAX_SLOTS).map((slot) => html`
         <li><b class=${slot.action}>${slot.action}</b> ${known?.container ? title : `${title}.${slot.slot}`}${slot.node ? ` on ${slot.node}` : ""}
-          ${slot.cause ? `(${why(slot.cause)})` : stays(slot) ? "(it cannot move)" : ""}</li>`)}
+          ${slot.cause ? `(${why(slot.cause)})` : stays(slot) ? `(${resource("drain-reasons", { node: `${drained}` }).data?.[`${plan.service}.${slot.slot}`] ?? "it cannot move"})` : ""}</li>`)}
       ${rest && slots.length ? html`<li class="note">${rest} more ${slots.length > MAX_SLOTS ? "" : "unchanged"}</li>` : nothing}
     </ul>
     ${remarks.filter(Boolean).map(note)}
@@ -145,23 +136,24 @@ const planView = (plan, drained) => html`
 function form(shown) {
   const edit = (/** @type {string} */ name, /** @type {HTMLInputElement} */ input) => {
     if (input.validity.valid) return propose({ ...shown, action: { ...shown.action, [name]: input.valueAsNumber } });
-    open = { ...shown, plan: undefined, error: input.validationMessage };
-    changed();
+    show(shown, input.validationMessage);
   };
   return html`
     <form @submit=${confirm}>
       <h2 id="dialog-title">${shown.title}</h2>
       <div class="plan" role="group" aria-label="Plan" tabindex="0">
-        ${Object.entries(shown.numbers ?? {}).map(([name, label]) => html`
+        ${Object.entries(NUMBERS).filter(([name]) => name in shown.action).map(([name, label]) => html`
           <label>${label}
-            <input type="number" min="0" required autofocus ?readonly=${shown.isRunning} value=${shown.action[name]} @input=${(/** @type {any} */ event) => edit(name, event.target)} />
+            <input type="number" min="0" max="1000000" required autofocus ?readonly=${shown.isRunning} value=${shown.action[name]}
+              @focus=${(/** @type {any} */ event) => event.target.select()} @input=${(/** @type {any} */ event) => edit(name, event.target)} />
           </label>`)}
         ${shown.effect ? html`<p>${shown.effect}</p>` : nothing}
         ${shown.error ? failure(shown.error) : nothing}
         ${shown.plan ? planView(shown.plan, shown.action.kind === "drain" && shown.action.node) : shown.error ? nothing : note("Planning…")}
       </div>
+      ${shown.isRunning && shown.plan ? progress(shown.plan) : nothing}
       <div class="buttons">
-        <button type="button" ?disabled=${shown.isRunning} @click=${() => element().close()}>Cancel</button>
+        <button type="button" @click=${() => element().close()}>${shown.isRunning ? "Close" : "Cancel"}</button>
         <button class="primary ${buttonClass(shown)}" ?disabled=${!shown.plan || shown.isRunning}>${shown.title}</button>
       </div>
     </form>`;
@@ -172,6 +164,5 @@ export function dialog() {
     open = null;
     changed();
   };
-  const cancel = (/** @type {Event} */ event) => open?.isRunning && event.preventDefault();
-  return html`<dialog aria-labelledby="dialog-title" @close=${close} @cancel=${cancel}>${open ? form(open) : nothing}</dialog>`;
+  return html`<dialog aria-labelledby="dialog-title" @close=${close}>${open ? form(open) : nothing}</dialog>`;
 }

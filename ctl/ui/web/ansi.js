@@ -6,6 +6,9 @@ import { html } from "./vendor/lit-html.js";
 // eslint-disable-next-line no-control-regex
 const ESCAPE = /\x1b\[([0-9;:]*)m|\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*\x07?|\x1b[ -/]*[^\x1b]?|\r$/;
 
+/** What a progress bar has replaced by returning to the start of its line. */
+const OVERWRITTEN = /^.*\r(?=[^\r])/s;
+
 /** The rest of a line keeps the last style, so that a flood of sequences does not grow the page. */
 const MAX_STYLES = 50;
 
@@ -55,8 +58,8 @@ const classesOf = (style) =>
 /** The line without its escape sequences. Its text stays text, and it can only choose among fixed classes. @param {string} line */
 export function colored(line) {
   // Texts alternate with the parameters of a sequence, which are undefined unless it sets a style.
-  const parts = line.split(ESCAPE);
-  if (parts.length === 1) return line;
+  const parts = line.replace(OVERWRITTEN, "").split(ESCAPE);
+  if (parts.length === 1) return parts[0];
   const runs = [{ style: /** @type {Style} */ ({}), text: "" }];
   parts.forEach((part, index) => {
     const last = runs[runs.length - 1];

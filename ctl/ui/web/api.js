@@ -5,9 +5,6 @@ const KEY = "roster-session";
 /** The browser is not signed in, or `rctl ui` was restarted. */
 export class SignedOut extends Error {}
 
-/** The cluster has changed since the plan was made. */
-export class Stale extends Error {}
-
 const session = () => localStorage.getItem(KEY) ?? "";
 
 /** @param {unknown} error */
@@ -16,15 +13,22 @@ export const messageOf = (error) => (error instanceof Error ? error.message : St
 /** @param {Query} query */
 export const search = (query) => new URLSearchParams(Object.entries(query).map(([name, value]) => [name, `${value}`]));
 
+let reads = new AbortController();
+
+/** Ends the GET requests in progress, which would wait forever on a connection that hangs. */
+export function abortReads() {
+  reads.abort();
+  reads = new AbortController();
+}
+
 /** @param {string} path @param {string} token @param {unknown} [body] */
 async function request(path, token, body) {
   const headers = { authorization: `Bearer ${token}`, "content-type": "application/json" };
-  const options = body === undefined ? { headers } : { headers, method: "POST", body: JSON.stringify(body) };
+  const options = body === undefined ? { headers, signal: reads.signal } : { headers, method: "POST", body: JSON.stringify(body) };
   const response = await fetch(path, options).catch(() => {
     throw new Error("`rctl ui` does not respond");
   });
   if (response.ok) return response;
-  if (response.status === 409) throw new Stale("The plan has changed since it was shown. Check it again.");
   throw new (response.status === 401 ? SignedOut : Error)(await response.text());
 }
 

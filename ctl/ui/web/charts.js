@@ -140,8 +140,10 @@ export function usage(query, isRunning, cpus = 1) {
     return [toolbar(rangePicker()), note(isWaiting ? "Measuring…" : "No samples in this time range. A container that runs for less than a minute may have none."), problems];
   }
   const end = Math.min(to, Date.now());
-  const start = Math.min(all[0].at, end - MIN_WIDTH_MS);
   const events = findEvents({ ...query, ...state.range }).data?.events ?? [];
+  // A replica can fail before its first sample.
+  const failures = events.filter((event) => MARKS[event.action ?? ""] === "failed").map((event) => Date.parse(event.at));
+  const start = Math.min(all[0].at, end - MIN_WIDTH_MS, ...failures);
   const marks = events.filter((event) => Object.hasOwn(MARKS, event.action ?? "") && Date.parse(event.at) >= start);
   const plot = { lines: split(all, Math.max(step, 2 * INTERVAL_MS)), start, end, marks, isLive: recent.length > 0 };
   const rate = (/** @type {number} */ value) => `${bytes(value)}/s`;

@@ -10,6 +10,8 @@ import { changed, retain, state } from "./store.js";
 
 /** Older lines are dropped, so that a flood does not grow the page. */
 const MAX_LINES = 1000;
+/** A progress bar can rewrite its line without end. */
+const MAX_JOINED_LENGTH = 4000;
 const RECONNECT_MS = 2000;
 /** The fewest earlier lines that are read of each replica, however many there are. */
 const MIN_TAIL = 20;
@@ -31,6 +33,7 @@ class Log {
   isClosed = false;
   /** When the log ended, by the state's version. Only a change of the cluster can add to it. */
   endedAt = 0;
+  epoch = state.epoch;
 
   /** @param {Query} query */
   constructor(query) {
@@ -44,13 +47,23 @@ class Log {
     const stream = socket("logs", this.query);
     // A new connection sends the earlier lines again.
     let isFirst = true;
+    /** The line that each replica has not finished yet. @type {Map<string, LogLine>} */
+    const unfinished = new Map();
+    /** Appends a part to its line, and returns whether it begins a new line instead. @param {LogLine} part */
+    const beginsLine = (part) => {
+      const begun = unfinished.get(part.replica);
+      if (begun) begun.text = (begun.text + part.text).slice(-MAX_JOINED_LENGTH);
+      if (part.partial) unfinished.set(part.replica, begun ?? part);
+      else unfinished.delete(part.replica);
+      return !begun;
+    };
     [this.skipped, this.endedAt, this.gaps] = [0, 0, []];
     stream.onmessage = (message) => {
       const { lines = [], gaps = [], skipped = 0, error = "", ended } = JSON.parse(message.data);
       if (ended) this.endedAt = state.version;
       this.gaps.push(...gaps);
       if (lines.length) {
-        const all = isFirst ? lines : this.lines.concat(lines);
+        const all = (isFirst ? [] : this.lines).concat(lines.filter(beginsLine));
         this.lines = all.sort((/** @type {LogLine} */ a, /** @type {LogLine} */ b) => (a.at < b.at ? -1 : +(a.at > b.at))).slice(-MAX_LINES);
         isFirst = false;
       }
@@ -58,11 +71,20 @@ class Log {
       changed();
     };
     const reconnect = () => {
-      if (this.endedAt && (this.endedAt === state.version || this.isPast) && !this.isClosed) setTimeout(reconnect, RECONNECT_MS);
-      else if (!this.isClosed) this.socket = this.connect();
+      if (this.isClosed || this.socket !== stream) return;
+      if (this.endedAt && (this.endedAt === state.version || this.isPast)) setTimeout(reconnect, RECONNECT_MS);
+      else this.socket = this.connect();
     };
     stream.onclose = () => setTimeout(reconnect, RECONNECT_MS);
     return stream;
+  }
+
+  /** Reads the log again if its gaps may have changed, or if its connection may hang. */
+  refresh() {
+    if (this.epoch === state.epoch) return;
+    this.socket.onmessage = null;
+    this.socket.close();
+    [this.epoch, this.socket] = [state.epoch, this.connect()];
   }
 
   /** @param {Event} event */
@@ -89,18 +111,19 @@ export function logCommand(target, attempt) {
  * @param {string} base The path of the view.
  * @param {Query} target
  * @param {string} attempt One of `ATTEMPTS`, or a task's ID.
- * @param {{replicas: number, cause?: string, isContainer?: boolean}} facts `cause`: why there may be no lines.
+ * @param {{replicas: number, cause?: string, container?: string}} facts `cause`: why there may be no lines. `container`: the name of a plain container.
  */
-export function log(base, target, attempt, { replicas, cause, isContainer }) {
+export function log(base, target, attempt, { replicas, cause, container }) {
   const isTask = !ATTEMPTS.some(([known]) => known === attempt);
   const query = { ...(isTask ? { task: attempt } : { ...target, ...(attempt ? { attempt } : {}) }), ...state.range, search: state.settledSearch };
   const log = retain(`log ${search(query)}`, () => new Log({ ...query, tail: Math.min(MAX_LINES, Math.max(MIN_TAIL, Math.ceil((10 * MAX_LINES) / (replicas || 1)))) }));
+  log.refresh();
   if (log.follows) {
     log.shown = log.lines;
     queueMicrotask(() => document.querySelector(".log")?.scrollTo(0, 1e9));
   }
   const save = () =>
-    download(`log-file?${search(query)}`, `${Object.values(target)[0]}.log`.replace("/", "_")).catch((error) => {
+    download(`log-file?${search(query)}`, `${container ?? Object.values(target)[0]}.log`.replace("/", "_")).catch((error) => {
       log.status = messageOf(error);
       changed();
     });
@@ -114,7 +137,7 @@ export function log(base, target, attempt, { replicas, cause, isContainer }) {
   return html`
     ${toolbar(
       rangePicker(),
-      isContainer ? nothing : select("Attempts", attempts, attempt, (chosen) => (location.hash = `${base}/logs/${chosen}`)),
+      container ? nothing : select("Attempts", attempts, attempt, (chosen) => (location.hash = `${base}/logs/${chosen}`)),
       html`<button @click=${save}>Download</button>`,
     )}
     ${[log.status, ...log.gaps].filter(Boolean).map((text) => html`<p class="warning">${withLocalTimes(text)}</p>`)}

@@ -2,7 +2,7 @@
 
 import { html, nothing, render } from "./vendor/lit-html.js";
 import { dialog } from "./actions.js";
-import { note } from "./components.js";
+import { note, withCode } from "./components.js";
 import { span } from "./format.js";
 import { changed, mayWrite, onChange, state } from "./store.js";
 import { overview } from "./views/overview.js";
@@ -66,7 +66,7 @@ function content(name, path) {
 function outage() {
   if (!state.outage || state.signedOut) return nothing;
   const age = state.version ? html`This data is <span aria-live="off">${span(Date.now() - state.outage.since)}</span> old.` : "";
-  return html`<p class="outage"><b>No connection to the cluster.</b> ${age} Reconnecting… <small>${state.outage.why}</small></p>`;
+  return html`<p class="outage"><b>No connection to the cluster.</b> ${age} Reconnecting… <span class="reason">${withCode(state.outage.why)}</span></p>`;
 }
 
 /** @param {Event} event */
@@ -117,7 +117,7 @@ function page() {
       <nav aria-label="Views" @click=${() => setMenuOpen(false)}>${MENU.map(link)}${mayWrite() ? link("Apply") : nothing}</nav>
       <input type="search" aria-label="Search this view" placeholder="Search  /" @input=${searched} />
     </header>
-    <main tabindex="-1"><div role="status">${outage()}</div>${content(name, path)}</main>
+    <main tabindex="-1" class=${state.outage && state.version && !state.signedOut ? "stale" : ""}><div role="status">${outage()}</div>${content(name, path)}</main>
     ${dialog()}`;
 }
 
@@ -128,6 +128,7 @@ onChange(() => {
 
 addEventListener("hashchange", () => {
   if (location.hash.startsWith("#token=")) return location.reload();
+  document.querySelector("dialog")?.close();
   state.search = state.settledSearch = searchField().value = "";
   if (!document.activeElement?.closest(".tabs, .toolbar")) document.querySelector("main")?.focus({ preventScroll: true });
   scrollTo(0, 0);

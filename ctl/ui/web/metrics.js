@@ -19,8 +19,7 @@ const number = (value) => (value === null ? "–" : String(Math.abs(value) >= 10
  * @param {{label: string, series: MetricSeries}} [reference] Drawn as a dashed line.
  */
 function chart(title, [start, end], series, reference) {
-  const own = series.points.map((point) => point.value);
-  const values = [...own, ...(reference?.series.points.map((point) => point.value) ?? [])];
+  const values = [...series.points, ...(reference?.series.points ?? [])].map((point) => point.value);
   const [bottom, top] = [Math.min(0, ...values), Math.max(0, ...values) * 1.15 || 1];
   const x = (/** @type {number} */ at) => Math.max(0, Math.min(100, (100 * (at - start)) / (end - start)));
   const y = (/** @type {number} */ value) => (100 * (top - value)) / (top - bottom);
@@ -38,7 +37,7 @@ function chart(title, [start, end], series, reference) {
       <figcaption>
         <span>${title} <b>${current(series)}</b></span>
         ${reference ? html`<small><i class="reference"></i>${reference.label} ${current(reference.series)}</small>` : nothing}
-        <small>peak ${number(own.length ? Math.max(...own) : null)}</small>
+        <small>peak ${number(values.length ? Math.max(...values) : null)}</small>
       </figcaption>
       <svg viewBox="0 0 100 100" preserveAspectRatio="none" aria-hidden="true">${draw(series)}${reference ? draw(reference.series) : nothing}</svg>
       <small class="axis"><span>${moment(start)}</span><span>${isLive ? "now" : moment(end)}</span></small>

@@ -5,7 +5,7 @@ import { colored } from "./ansi.js";
 import { age, badge, replicaLink, serviceLink, withCode } from "./components.js";
 import { findEvents } from "./events.js";
 import { relative, serviceState, why } from "./format.js";
-import { replicaOf, resource, state } from "./store.js";
+import { hasEnded, replicaOf, resource, state } from "./store.js";
 
 /** How many problems of a list come with log lines, each of which takes a request. */
 export const MAX_LOGS = 4;
@@ -56,6 +56,22 @@ export const serviceProblem = (id, service, tasks, withLog) =>
 
 /** The warnings about a service's data. For a Down node, they have the commands that continue without it. @param {string} id */
 export const dataProblems = (id) => (state.services.get(id)?.data_warnings ?? []).map((text) => problem(["busy", "Data"], serviceLink(id), text));
+
+/** Why a replica is still on a node that is being drained. @param {Task} task @returns {string | undefined} */
+export function drainReason(task) {
+  const node = state.nodes.get(task.node ?? "");
+  return node?.availability === "Drain" && !hasEnded(task) ? resource("drain-reasons", { node: node.name }).data?.[replicaOf(task)] : undefined;
+}
+
+/** @param {(fault: Fault) => boolean} isListed */
+export function faultProblems(isListed) {
+  /** @type {Fault[]} */
+  const faults = resource("nodes").data?.faults ?? [];
+  return faults.filter(isListed).map((fault) => problem(["busy", "Fault"], html`<a href="#/faults">${fault.what}</a>`, `by ${fault.by}, ends ${relative(fault.until)}`));
+}
+
+/** @param {unknown[]} problems */
+export const problemList = (problems) => (problems.length ? html`<ul class="problems">${problems}</ul>` : nothing);
 
 /** The box that begins the page of a failing service or replica. @param {unknown} cause */
 export const causeBox = (cause) => (cause === nothing ? nothing : html`<ul class="problems"><li class="bad">${cause}</li></ul>`);

@@ -1,8 +1,10 @@
 // The page's state. Views are functions of it, and are rendered again after every change.
 
-import { SignedOut, call, messageOf, search, socket } from "./api.js";
+import { SignedOut, abortReads, call, messageOf, search, socket } from "./api.js";
 
 const RECONNECT_MS = 1000;
+/** While the data is current, the server sends a message at least every two seconds. */
+const SILENCE_MS = 8000;
 /** A document is fetched at most this often, however quickly the cluster changes. */
 const REFETCH_MS = 1000;
 
@@ -24,6 +26,10 @@ export const state = {
   cluster: "",
   /** The user, as `ROLE/NAME`. */
   caller: "",
+  /** The node on the leader's host, if there is one. */
+  leader: "",
+  /** Changes with each new connection, and when a node goes Down or returns. Warnings from before may then no longer hold. */
+  epoch: "",
   /** @type {Session} */
   session: { write: false, experiments: null, context: null, cluster_name: null },
   /** Since when the data has not been updated, and why. @type {{since: number, why: string} | null} */
@@ -62,31 +68,46 @@ export function changed() {
   });
 }
 
+let connections = 0;
+
 /** Keeps the services, tasks and nodes current, and reconnects for as long as the session is valid. */
 function watch() {
   const updates = socket("watch");
   // The old data stays on display until the new copy is complete.
   const next = empty();
-  let why = "`rctl ui` does not respond";
+  const connection = ++connections;
+  let [why, heardAt] = ["`rctl ui` does not respond", Date.now()];
+  const reconnect = () => {
+    clearInterval(watchdog);
+    updates.onmessage = updates.onclose = null;
+    updates.close();
+    state.outage = { since: state.outage?.since ?? heardAt, why };
+    changed();
+    setTimeout(() => state.signedOut || connect(), RECONNECT_MS);
+  };
+  // A connection or a controller that hangs closes nothing.
+  const watchdog = setInterval(() => {
+    if (Date.now() - heardAt < SILENCE_MS) return;
+    why = "The controller or the connection to `rctl ui` does not respond.";
+    abortReads();
+    reconnect();
+  }, 500);
+  updates.onclose = reconnect;
   updates.onmessage = (message) => {
     const update = JSON.parse(message.data);
-    if (update.error) {
-      why = update.error;
-      return;
-    }
+    heardAt = Date.now();
+    why = update.error ?? why;
+    state.leader = update.leader ?? state.leader;
+    if (!update.changes) return;
     for (const { kind, key, value } of update.changes) {
       const objects = next[/** @type {keyof typeof next} */ (kind)];
       if (value) objects.set(key, value);
       else objects.delete(key);
     }
     if (update.more) return;
-    Object.assign(state, next, { version: state.version + 1, access: update.access, cluster: update.cluster, caller: update.caller, outage: null });
+    const epoch = `${connection} ${[...next.nodes.values()].filter((node) => node.state === "Down").map((node) => node.name)}`;
+    Object.assign(state, next, { version: state.version + 1, epoch, access: update.access, cluster: update.cluster, caller: update.caller, outage: null });
     changed();
-  };
-  updates.onclose = () => {
-    state.outage = { since: state.outage?.since ?? Date.now(), why };
-    changed();
-    setTimeout(() => state.signedOut || connect(), RECONNECT_MS);
   };
 }
 
@@ -132,15 +153,16 @@ class Resource {
   data = undefined;
   error = "";
   version = -1;
+  epoch = "";
   fetchedAt = 0;
   isBusy = false;
 
   /** @param {string} path @param {number} maxAge */
   async refresh(path, maxAge) {
     const age = Date.now() - this.fetchedAt;
-    const isOutdated = age > maxAge || (maxAge === Infinity && (this.version !== state.version || this.error));
+    const isOutdated = age > maxAge || this.epoch !== state.epoch || (maxAge === Infinity && (this.version !== state.version || this.error));
     if (this.isBusy || !isOutdated || age < REFETCH_MS) return;
-    [this.isBusy, this.version] = [true, state.version];
+    [this.isBusy, this.version, this.epoch] = [true, state.version, state.epoch];
     try {
       [this.data, this.error] = [await call(path), ""];
     } catch (error) {

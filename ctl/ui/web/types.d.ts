@@ -55,7 +55,7 @@ interface Events { events: ClusterEvent[]; has_more: boolean; forgotten: string 
 
 interface Incident {
   at: string; name: string; service: string; slot: string; node: string | null; cause: Cause;
-  successor: { node: string | null } | null; milliseconds: Record<string, number | null>;
+  successor: { node: string | null } | null; removed: boolean; milliseconds: Record<string, number | null>;
 }
 
 interface FieldChange { path: string; before: string | null; after: string | null }
@@ -73,7 +73,7 @@ interface ServicePlan extends Change {
 }
 
 interface Plan {
-  command: string; base: unknown; warnings: string[]; services: ServicePlan[];
+  command: string; base: string; warnings: string[]; services: ServicePlan[];
   networks: { network: string; action: string }[]; files: { name: string; action: string }[];
   snapshots: Record<string, string>;
 }
@@ -92,7 +92,7 @@ interface MetricSeries {
 interface FailureCause {
   count: number; status: number; cause: string; last_time: string; last_request: string; last_replica: string | null;
 }
-interface LogLine { at: string; replica: string; text: string }
+interface LogLine { at: string; replica: string; text: string; partial: boolean }
 
 interface Volume {
   copy_reason: string | null; copied: string | null;

@@ -30,6 +30,8 @@ pub struct IncidentView {
     pub cause: Why,
     /// The replacement task that is up, and its node; absent while there is none.
     pub successor: Option<SuccessorView>,
+    /// The replica was removed before it was up again.
+    pub removed: bool,
     pub milliseconds: Milliseconds,
 }
 
@@ -97,6 +99,7 @@ impl From<&Incident> for IncidentView {
                 id: successor.task.to_string(),
                 node: successor.node.as_ref().map(ToString::to_string),
             }),
+            removed: incident.is_removed,
             milliseconds: columns(incident).map(|(name, took)| (name, took.map(milliseconds))).collect_map(),
         }
     }

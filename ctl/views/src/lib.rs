@@ -10,6 +10,7 @@ pub mod access;
 pub mod check;
 pub mod cluster;
 pub mod container;
+pub mod drain;
 pub mod event;
 pub mod failed_requests;
 pub mod fault;

@@ -25,6 +25,10 @@ pub struct Incident {
     /// From the failure until the replica was up, in microseconds: the sum of all steps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sum: Option<u64>,
+    /// The replica was removed before it was up again. This is not stored, because it holds for every stored incident
+    /// without a successor.
+    #[serde(skip)]
+    pub is_removed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -23,6 +23,7 @@ impl From<Incident> for wire::Incident {
             }),
             steps: Some(incident.steps.into()),
             sum: incident.sum,
+            removed: incident.is_removed,
         }
     }
 }
@@ -40,6 +41,7 @@ impl TryFrom<wire::Incident> for Incident {
             successor: optional("successor", incident.successor)?,
             steps: incident.steps.unwrap_or_default().into(),
             sum: incident.sum,
+            is_removed: incident.removed,
         })
     }
 }
@@ -85,6 +87,7 @@ mod tests {
             successor: Some(Successor { task: "bbbb".parse().unwrap(), node: Some("vm2".parse().unwrap()) }),
             steps: Steps { detect: Some(1), decide: Some(2), assign: None, pull: Some(4), start: Some(5), ready: None },
             sum: Some(60),
+            is_removed: false,
         };
         let open = Incident { successor: None, steps: Steps::default(), sum: None, ..whole.clone() };
         for incident in [whole, open] {

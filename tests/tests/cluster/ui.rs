@@ -72,6 +72,30 @@ volumes: {{data: {{}}}}
 
 #[test]
 #[ignore = "needs root"]
+fn the_page_runs_what_was_confirmed_and_marks_old_state() {
+    let cluster = TestCluster::up(2, 1);
+    let (operator, mut servers) = (cluster.lab.operator().unwrap(), Vec::new());
+    let passed = browse(&operator, &["truth.js"], |words| {
+        let words: Vec<&str> = words.iter().map(|word| word.as_str().unwrap()).collect();
+        match words[0] {
+            "rctl" => return json!(cluster.ok(&words[1..])),
+            "apply" => _ = cluster.ok(&["apply", "--detach", &cluster.spec(words[1]).to_string_lossy()]),
+            "suspend-controller" => cluster.signal("h1", Daemon::Controller, Signal::SIGSTOP),
+            "resume-controller" => cluster.signal("h1", Daemon::Controller, Signal::SIGCONT),
+            _ => {
+                let mut ui = operator.command(bin("rctl"));
+                servers.push(Server::start(ui.envs(cluster.lab.environment()).args(&words).arg("--no-open")));
+                return json!(servers.last_mut().unwrap().line());
+            }
+        }
+        Value::Null
+    });
+    assert!(passed);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn the_monitoring_example_finds_all_hosts_and_raises_its_alerts() {
     let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     // The program and its linker come from this host, and the alerts wait less.

@@ -218,6 +218,7 @@ fn new_incident(task: &Task, cause: Cause, at: Timestamp) -> Incident {
         successor: None,
         steps: Steps::default(),
         sum: None,
+        is_removed: false,
     }
 }
 

@@ -46,7 +46,9 @@ fn query(args: &Logs) -> Result<wire::LogQuery, Error> {
         return Err(Error::Usage("--until is before --since: there can be no line between them".to_owned()));
     }
     let pattern = args.grep.clone().map(|pattern| if args.ignore_case { format!("(?i){pattern}") } else { pattern });
-    Ok(wire::LogQuery { since, until, tail: args.tail, follow: args.follow, pattern, unfinished_lines: true })
+    // The start of a line may match a pattern such as `^ok$` although the whole line does not.
+    let unfinished_lines = pattern.is_none();
+    Ok(wire::LogQuery { since, until, tail: args.tail, follow: args.follow, pattern, unfinished_lines })
 }
 
 pub(crate) async fn run(args: Logs, client: &mut Client) -> Result<Outcome, Error> {

@@ -19,6 +19,7 @@ fn failures_with_their_steps_and_percentiles() {
             successor: to.map(|node| Successor { task: "next".parse().unwrap(), node: Some(node.parse().unwrap()) }),
             steps: Steps { detect, decide, assign, pull, start, ready },
             sum: took.iter().copied().sum(),
+            is_removed: false,
         }
     };
     let took = [1_234, 2_000, 950, 61, 11_700, 204_000].map(Some);

@@ -18,9 +18,9 @@ pub(crate) enum Action {
     Drain { node: String },
     Activate { node: String },
     Kill { replica: String },
-    Freeze { replica: String, seconds: u32 },
-    Cut { node: String, seconds: u32 },
-    Loss { node: String, percent: u8, seconds: u32 },
+    Freeze { replica: String, seconds: u64 },
+    Cut { node: String, seconds: u64 },
+    Loss { node: String, percent: u32, seconds: u64 },
     EndFault { id: String },
 }
 
@@ -38,9 +38,12 @@ pub(crate) enum Target {
 }
 
 impl Target {
-    fn name(&self) -> &str {
-        let (Self::Stack(name) | Self::Service(name) | Self::Container { name, .. }) = self;
-        name
+    /// A stack's name ends with a slash, because a service may have the same name.
+    fn argument(&self) -> String {
+        match self {
+            Self::Stack(name) => quoted_word(&format!("{name}/")),
+            Self::Service(name) | Self::Container { name, .. } => quoted_word(name),
+        }
     }
 }
 
@@ -62,10 +65,10 @@ impl Action {
             Self::Rollback { stack, revision } => format!("rollback {} {revision}", quoted_word(stack)),
             Self::Scale { service, replicas } => format!("scale {}={replicas}", quoted_word(service)),
             Self::Restart { service } => format!("restart {}", quoted_word(service)),
-            Self::Stop { target } => format!("stop {}", quoted_word(target.name())),
-            Self::Start { target } => format!("start {}", quoted_word(target.name())),
+            Self::Stop { target } => format!("stop {}", target.argument()),
+            Self::Start { target } => format!("start {}", target.argument()),
             Self::Remove { target: Target::Container { name, .. } } => format!("rm --force {}", quoted_word(name)),
-            Self::Remove { target } => format!("rm {}", quoted_word(target.name())),
+            Self::Remove { target } => format!("rm {}", target.argument()),
             Self::Resume { service } => format!("rollout resume {}", quoted_word(service)),
             Self::Undo { service } => format!("rollout undo {}", quoted_word(service)),
             Self::Drain { node } => format!("node drain {}", quoted_word(node)),

@@ -35,7 +35,9 @@ pub(super) async fn load(
     let project_mounts = loaded.project_mounts.iter().map(|project| &project.mount);
     if let Some(mount) = loaded.sent.iter().chain(project_mounts).chain(&loaded.home_mounts).next() {
         let (service, source) = (&mount.service, mount.source.display());
-        return Err(Error::invalid(format!("service {service} mounts the local path {source}, which needs `rctl apply`")));
+        return Err(Error::invalid(format!(
+            "service {service} mounts the local path {source}, which needs `rctl apply`"
+        )));
     }
     let mut warnings: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
     let report = |notice: Notice| warnings.push(notice.to_string());

@@ -7,7 +7,6 @@ use roster_client::{
 };
 use roster_model::report::{ServicePlan, SlotAction};
 use roster_proto::wire::{self, node::Availability, preview_request::Change};
-use roster_views::plan::ServicePlanView;
 
 use crate::{app::App, error::Result};
 
@@ -15,7 +14,7 @@ fn request(node: &str) -> wire::SetAvailabilityRequest {
     wire::SetAvailabilityRequest { node: node.to_owned(), availability: Availability::Drain.into() }
 }
 
-pub(super) async fn plan(app: &App, node: &str) -> Result<Vec<ServicePlanView>> {
+pub(super) async fn plan(app: &App, node: &str) -> Result<Vec<ServicePlan>> {
     let preview = wire::PreviewRequest { change: Some(Change::Availability(request(node))), ..Default::default() };
     let response = app.control().preview(preview).await?;
     let mut services: Vec<ServicePlan> = all(response.into_inner().services)?;
@@ -28,7 +27,7 @@ pub(super) async fn plan(app: &App, node: &str) -> Result<Vec<ServicePlanView>> 
             }
         }
     }
-    Ok(services.iter().map(ServicePlanView::from).collect())
+    Ok(services)
 }
 
 /// Returns a message for each move that could not begin. The leader completes the others.

@@ -23,6 +23,12 @@ function bar({ milliseconds }, longest) {
     </span>`;
 }
 
+/** @param {Incident} incident */
+function downtime({ successor, removed, milliseconds: { sum } }) {
+  if (sum !== null) return sortable(sum, html`${duration(sum)}`);
+  return successor ? "unknown" : badge(removed ? ["off", "Removed"] : ["bad", "Not up yet"]);
+}
+
 /** @param {{incidents: Incident[]}} document */
 function incidentTable({ incidents }) {
   const rows = incidents.filter((incident) => matches(incident.service, incident.name, incident.node, why(incident.cause))).toReversed();
@@ -33,7 +39,7 @@ function incidentTable({ incidents }) {
       When: (incident) => age(incident.at),
       Replica: ({ service, slot }) => slotLink(service, slot),
       Node: ({ node, successor }) => (successor?.node && successor.node !== node ? `${node} → ${successor.node}` : node),
-      "Down for": ({ successor, milliseconds: { sum } }) => (sum !== null ? sortable(sum, html`${duration(sum)}`) : successor ? "unknown" : badge(["bad", "Not up yet"])),
+      "Down for": downtime,
       Phases: (incident) => (incident.milliseconds.sum === null ? "" : bar(incident, longest)),
       Cause: (incident) => prose(why(incident.cause)),
     }),

@@ -2,7 +2,7 @@
 
 import { html } from "../vendor/lit-html.js";
 import { age, heading, link, loaded, note, table } from "../components.js";
-import { matches, resource, state } from "../store.js";
+import { changed, matches, resource, retain, state } from "../store.js";
 
 const MAX_AGE_MS = 10_000;
 
@@ -18,7 +18,12 @@ export function experiments([encoded]) {
   if (encoded) {
     const name = new URLSearchParams(`name=${encoded}`).get("name") ?? "";
     // The empty `sandbox` keeps the report from running scripts or reading the page.
-    const frame = (/** @type {string} */ report) => html`<iframe class="report" title="Report" sandbox="" srcdoc=${report}></iframe>`;
+    const frame = (/** @type {string} */ report) => {
+      // A new `srcdoc` would lose the reader's position.
+      const shown = retain(`shown report ${name}`, () => ({ report, close() {} }));
+      const update = html`<p class="warning">This report has changed. <button @click=${() => (shown.report = report) && changed()}>Show the new one</button></p>`;
+      return html`${shown.report === report ? "" : update}<iframe class="report" title="Report" sandbox="" srcdoc=${shown.report}></iframe>`;
+    };
     return [heading(name, "experiment report DIRECTORY"), loaded(resource("report", { name }, MAX_AGE_MS), frame)];
   }
   return [

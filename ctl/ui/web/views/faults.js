@@ -5,8 +5,10 @@ import { age, heading, nodeLink, loaded, note, prose, replicaLink, table } from 
 import { matches, mayWrite, resource, state } from "../store.js";
 
 /** @param {Fault} fault */
-const endButton = ({ id, what }) =>
-  actionButton("End", { title: "End the fault", action: { kind: "end_fault", id }, effect: `This ends now, instead of when it expires: ${what}.` });
+function endButton({ id, what, node }) {
+  if (state.nodes.get(node)?.state === "Down") return "its node is unreachable";
+  return actionButton("End", { title: "End the fault", action: { kind: "end_fault", id }, effect: `This ends now, instead of when it expires: ${what}.` });
+}
 
 /** @param {Nodes} document */
 const faultTable = ({ faults }) =>

@@ -6,7 +6,7 @@ import { nodeMeters, usage } from "../charts.js";
 import { age, badge, facts, heading, nodeLink, loaded, note, section, sortable, table } from "../components.js";
 import { eventBrowser } from "../events.js";
 import { bytes, nodeState } from "../format.js";
-import { dataProblems } from "../problems.js";
+import { dataProblems, faultProblems, problemList } from "../problems.js";
 import { byName, currentTasks, hasEnded, matches, resource, serviceOf, state } from "../store.js";
 import { replicaTable } from "./services.js";
 
@@ -44,7 +44,12 @@ export const nodes = () => [
 
 /** @param {ClusterNode} node */
 function buttons({ name: node, availability }) {
-  const numbers = { seconds: "Seconds" };
+  /** @type {Cluster | undefined} */
+  const cluster = resource("cluster").data;
+  const hasOnlyController = state.leader === node && cluster?.controllers.length === 1;
+  const effect = hasOnlyController
+    ? "It has the only controller, so it stays Ready. All other nodes go Down, and their replicas are replaced on it."
+    : "If most controllers are on other hosts, it goes Down, and its replicas are replaced elsewhere.";
   return html`
     <div class="buttons">
       ${availability === "Active" ? nothing : actionButton("Activate", { title: `Activate ${node}`, action: { kind: "activate", node }, effect: "It accepts new replicas again." })}
@@ -52,13 +57,11 @@ function buttons({ name: node, availability }) {
       ${actionButton("Partition", {
         title: `Partition ${node}`,
         action: { kind: "cut", node, seconds: 30 },
-        numbers,
-        effect: "All its packets to and from other nodes are dropped, except for SSH. It goes Down, and its replicas are replaced elsewhere.",
+        effect: `All its packets to and from other nodes are dropped, except for SSH. ${effect}`,
       })}
       ${actionButton("Drop packets", {
         title: `Drop packets of ${node}`,
         action: { kind: "loss", node, percent: 5, seconds: 30 },
-        numbers: { percent: "Percent", ...numbers },
         effect: "This share of its packets to and from other nodes is dropped.",
       })}
     </div>`;
@@ -70,8 +73,7 @@ function strandedData(name) {
   const volumes = resource("volumes", {}, 10_000).data ?? [];
   const users = new Set(volumes.filter((volume) => volume.nodes.includes(name)).flatMap((volume) => volume.services));
   for (const task of currentTasks()) if (task.node === name) users.add(serviceOf(task));
-  const problems = [...users].flatMap(dataProblems);
-  return problems.length ? html`<ul class="problems">${problems}</ul>` : nothing;
+  return [...users].flatMap(dataProblems);
 }
 
 /** @param {string} name */
@@ -80,7 +82,7 @@ export function node(name) {
   if (!node) return [heading(name, "node ls"), note("There is no such node. It may have been removed.")];
   return [
     heading(name, `node inspect ${name}`, [badge(nodeState(node)), buttons(node)]),
-    node.state === "Down" ? strandedData(name) : nothing,
+    problemList([...faultProblems((fault) => fault.node === name), ...(node.state === "Down" ? strandedData(name) : [])]),
     facts([
       [`${node.state} since`, age(node.since)],
       ["Addresses", node.addresses.join(", ")],

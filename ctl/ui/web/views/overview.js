@@ -2,10 +2,10 @@
 
 import { html, nothing } from "../vendor/lit-html.js";
 import { nodeMeters } from "../charts.js";
-import { age, badge, canaryTag, heading, nodeLink, note, section, serviceLink } from "../components.js";
+import { age, badge, canaryTag, heading, nodeLink, note, replicaLink, section, serviceLink } from "../components.js";
 import { eventTable, findEvents } from "../events.js";
-import { nodeState, plural, relative, serviceState, taskState } from "../format.js";
-import { MAX_LOGS, RECENT_SECONDS, dataProblems, lastError, problem, serviceProblem } from "../problems.js";
+import { nodeState, plural, serviceState, taskState } from "../format.js";
+import { MAX_LOGS, RECENT_SECONDS, dataProblems, drainReason, faultProblems, lastError, problem, serviceProblem } from "../problems.js";
 import { byName, currentTasks, hasEnded, matches, replicaOf, resource, serviceOf, state, titleOf } from "../store.js";
 
 const MAX_PROBLEMS = 12;
@@ -18,10 +18,9 @@ const MAX_NAMED = 150;
 const MAX_GROUPS = 6;
 
 function problems() {
-  /** @type {Nodes | undefined} */
-  const listed = resource("nodes").data;
-  /** @type {Cluster | undefined} */
-  const cluster = resource("cluster", {}, 5000).data;
+  /** @type {[{data?: Nodes, error: string}, {data?: Cluster, error: string}]} */
+  const documents = [resource("nodes"), resource("cluster", {}, 5000)];
+  const [{ data: listed }, { data: cluster }] = documents;
   const unreachable = cluster?.controllers.filter((controller) => !controller.reachable) ?? [];
   const tasks = Map.groupBy(currentTasks(), serviceOf);
   const rank = (/** @type {Service} */ service) => ["bad", "busy"].indexOf(serviceState(service)[0]);
@@ -29,15 +28,17 @@ function problems() {
   const rolledBack = [...state.services].filter(([, service]) => rank(service) < 0 && service.rollout === "rolled_back");
   const nodes = [...state.nodes.values()];
   const all = [
+    ...documents.filter(({ error }) => error && !state.outage).slice(0, 1).map(({ error }) => problem(["bad", "Unknown"], "Controllers and faults", error)),
     ...(listed?.rescheduling_paused ? [problem(["bad", "Paused"], "Rescheduling", "too many nodes are down; `rctl cluster release` resumes it")] : []),
     ...unreachable.map(({ name }) => problem(["bad", "Unreachable"], html`<a href="#/nodes">controller ${name}</a>`, "")),
-    ...nodes.filter((node) => nodeState(node)[0] === "bad").map((node) => problem(nodeState(node), nodeLink(node.name), html`its agent stopped responding ${age(node.since)}`)),
+    ...nodes.filter((node) => nodeState(node)[0] === "bad").map((node) => problem(nodeState(node), nodeLink(node.name), html`its agent stopped responding, and it was marked Down ${age(node.since)}`)),
     ...services.flatMap(([id, service], index) => [serviceProblem(id, service, tasks.get(id) ?? [], index < MAX_LOGS), ...dataProblems(id)]),
     ...rolledBack.map(([id, service]) => problem(serviceState(service), serviceLink(id), "its last update was rolled back", lastError(id, false))),
     ...[...state.services].filter(([, service]) => rank(service) < 0).flatMap(([id]) => dataProblems(id)),
-    ...(listed?.faults ?? []).map((fault) => problem(["busy", "Fault"], html`<a href="#/faults">${fault.what}</a>`, `by ${fault.by}, ends ${relative(fault.until)}`)),
+    ...currentTasks().filter(drainReason).map((task) => problem(["busy", "Draining"], replicaLink(task), drainReason(task))),
+    ...faultProblems(() => true),
   ];
-  if (!all.length) return html`<p class="no-problems">${badge(["good", "Nothing is wrong."])}</p>`;
+  if (!all.length) return state.outage ? nothing : html`<p class="no-problems">${badge(["good", "Nothing is wrong."])}</p>`;
   return section("Needs attention", [
     html`<ul class="problems">${all.slice(0, MAX_PROBLEMS)}</ul>`,
     all.length > MAX_PROBLEMS ? note(`${all.length - MAX_PROBLEMS} more are under Services and Nodes.`) : nothing,
@@ -93,7 +94,7 @@ export function overview() {
         ${nodes.map((node) => box(nodeLink(node.name), nodeState(node), byNode.get(node.name) ?? [], state.nodes.size <= MAX_MEASURED ? nodeMeters(node.name) : undefined))}
         ${unplaced ? box("No node yet", ["busy", "Waiting"], unplaced, undefined) : nothing}
       </div>
-      ${state.nodes.size ? nothing : note("No node has joined yet: start an agent.")}`),
+      ${nodes.length || unplaced ? nothing : note(state.nodes.size ? "No node or replica matches." : "No node has joined yet: start an agent.")}`),
     recentErrors(),
   ];
 }

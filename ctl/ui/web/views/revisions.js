@@ -11,14 +11,14 @@ function list(stack, id, revisions) {
     const rollback = {
       title: `Roll back ${stack} to revision ${revision.revision}`,
       action: { kind: "rollback", stack, revision: revision.revision },
-      effect: "This applies that revision of the whole stack again.",
+      effect: "This applies that revision of the whole stack again. Services that it lacks keep running.",
     };
     const neverUp = revision.never_up.length > 0 && `never up: ${revision.never_up.join(", ")}`;
     const commit = revision.commit && `commit ${revision.commit.id.slice(0, 8)}${revision.commit.has_edits ? " with edits" : ""}`;
     const files = revision.files.map(({ kind, name, action }) => `${kind} ${name}: ${action}`);
     const remarks = [index ? "" : "current", commit, ...files, revision.again && `revision ${revision.again} again`, revision.rolled_back && "rolled back", neverUp];
     const changes = revision.changes.filter((change) => (id ? change.service === id && change.fields.length : change.action !== "unchanged"));
-    const change = (/** @type {Change} */ { service, action, fields }) => [id ? nothing : html`<p>${service} <small>${action}</small></p>`, differences(fields)];
+    const change = (/** @type {Change} */ { service, action, fields }) => [id ? nothing : html`<p>${service} <small>${action === "remove" ? "no longer in the file" : action}</small></p>`, differences(fields)];
     return html`
       <li>
         <div>

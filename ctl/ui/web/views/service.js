@@ -5,10 +5,10 @@ import { actionButton, lifecycleButtons } from "../actions.js";
 import { usage } from "../charts.js";
 import { age, badge, facts, heading, loaded, meter, note, prose, section, stackLink, table, tabs } from "../components.js";
 import { eventBrowser } from "../events.js";
-import { imageName, serviceState, why } from "../format.js";
+import { imageName, serviceState, why, withLocalTimes } from "../format.js";
 import { log, logCommand } from "../logs.js";
 import { metrics } from "../metrics.js";
-import { causeBox, serviceCause } from "../problems.js";
+import { causeBox, faultProblems, problemList, serviceCause } from "../problems.js";
 import { currentTasks, resource, serviceOf, state } from "../store.js";
 import { revisions } from "./revisions.js";
 import { attemptTable, portLinks, progress, replicaTable } from "./services.js";
@@ -21,7 +21,7 @@ const FAILED_REQUESTS_MAX_AGE_MS = 5000;
 function buttons(id, service) {
   if (service.container) return lifecycleButtons(service.name, { container: { id, name: service.name } }, [service]);
   if (!service.applied || service.removing) return nothing;
-  const scale = { title: `Scale ${id}`, action: { kind: "scale", service: id, replicas: service.wanted }, numbers: { replicas: "Replicas" } };
+  const scale = { title: `Scale ${id}`, action: { kind: "scale", service: id, replicas: service.wanted } };
   const run = { title: `Run ${id} now`, action: { kind: "restart", service: id }, effect: "It runs once. A schedule continues as before." };
   const isHeld = service.rollout === "canary" || service.rollout === "paused";
   const button = (/** @type {string} */ label, /** @type {string} */ kind) => actionButton(label, { title: `${label} ${id}`, action: { kind, service: id } });
@@ -62,15 +62,15 @@ function failedRequests(id) {
   /** @type {{data: {causes: FailureCause[], gaps: string[], warnings: string[]} | undefined, error: string}} */
   const { data, error } = resource("failed-requests", { service: id, ...state.range }, FAILED_REQUESTS_MAX_AGE_MS);
   const { causes = [], gaps = [], warnings = [] } = data ?? {};
-  const notes = [error, ...warnings, ...gaps].filter(Boolean).map((text) => note(text));
+  const notes = [error, ...warnings, ...gaps].filter(Boolean).map((text) => note(withLocalTimes(text)));
   if (!causes.length) return notes.length ? section("Failed requests", notes) : nothing;
   const rows = table("causes", causes, {
     Requests: (cause) => cause.count,
     Status: (cause) => cause.status,
     Cause: (cause) => prose(cause.cause),
     "Last logged": (cause) => age(cause.last_time),
-    Request: (cause) => prose(html`<code>${cause.last_request}</code>`),
-    Replica: (cause) => cause.last_replica ?? "–",
+    "Last request": (cause) => prose(html`<code>${cause.last_request}</code>`),
+    "Last replica": (cause) => cause.last_replica ?? "–",
   });
   return section("Failed requests", [rows, note(`\`rctl logs --failed-requests ${id}\` lists them.`), notes]);
 }
@@ -94,7 +94,7 @@ export function service(id, tab, attempt) {
   const content = () => {
     switch (tab) {
       case "logs":
-        return log(base, query, attempt, { replicas: tasks.length, cause: why(tasks.find((task) => task.cause)?.cause ?? null), isContainer: service?.container });
+        return log(base, query, attempt, { replicas: tasks.length, cause: why(tasks.find((task) => task.cause)?.cause ?? null), container: service?.container ? name : undefined });
       case "revisions":
         return revisions(stack, id);
       case "events":
@@ -118,6 +118,7 @@ export function service(id, tab, attempt) {
   return [
     heading(name, command ?? `why ${name}`, service && [badge(serviceState(service)), html`<div class="buttons">${buttons(id, service)}</div>`]),
     isFailing && !tab ? causeBox(serviceCause(id, service, tasks, true)) : nothing,
+    problemList(faultProblems((fault) => tasks.some((task) => task.id === fault.task))),
     service ? summary(id, service) : note("This service does not exist. If it was removed, its usage, logs and events may still be here."),
     tabs(base, ["Status", "Logs", ...(service?.applied ? ["Revisions"] : []), "Events", ...(service ? ["Spec"] : [])], tab),
     content(),

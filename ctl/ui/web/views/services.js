@@ -3,6 +3,7 @@
 import { html, nothing } from "../vendor/lit-html.js";
 import { age, badge, heading, meter, nodeLink, prose, replicaLink, section, serviceLink, sortable, table, userColumn } from "../components.js";
 import { imageName, serviceState, taskState, why } from "../format.js";
+import { drainReason } from "../problems.js";
 import { byName, currentTasks, matches, replicaOf, serviceOf, state, titleOf } from "../store.js";
 
 /** Excludes replicas that have completed as intended, such as a migration with `restart: no`. @param {Service} service */
@@ -47,7 +48,7 @@ export function portLinks(id, { ports, schemes, routes = [] }) {
 
 /** @param {(service: Service) => boolean} isListed */
 const rows = (isListed) =>
-  [...state.services].filter(([, service]) => isListed(service) && matches(service.name, service.image)).sort(([, a], [, b]) => byName(a.name, b.name));
+  [...state.services].filter(([, service]) => isListed(service) && matches(service.name, service.image, serviceState(service)[1], ...service.ports, ...(service.routes ?? []))).sort(([, a], [, b]) => byName(a.name, b.name));
 
 /** @param {(service: Service) => boolean} isListed */
 export const serviceTable = (isListed) =>
@@ -79,8 +80,8 @@ export function services() {
   ];
 }
 
-/** Why a task is not up, and whether it lacks its earlier data. @param {Task} task */
-const reasons = (task) => [why(task.cause), task.data_warning].filter(Boolean).join("; ");
+/** Why a task is not up or has not moved, and whether it lacks its earlier data. @param {Task} task */
+const reasons = (task) => [drainReason(task) ?? why(task.cause), task.data_warning].filter(Boolean).join("; ");
 
 /** @param {Task[]} tasks @param {Record<string, {message: string}>} [choices] Why each is on its node, by ID. */
 export const replicaTable = (tasks, choices = {}) =>

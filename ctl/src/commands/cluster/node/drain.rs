@@ -21,11 +21,11 @@ use roster_model::{
     node::Availability as Wanted,
     report::ServiceView,
     service_state::Problem,
-    spec::RestartCondition,
     task::{Desired, Task, TaskCondition, TaskState},
     units::HumanDuration,
 };
 use roster_proto::wire::{self, node::Availability};
+use roster_views::drain::{explain_wait, kept_by, runs_once};
 use tokio::time::{Instant, sleep};
 
 use super::{drain_volumes, set};
@@ -274,20 +274,9 @@ fn local_data(services: &[ServiceView], task: &Task) -> Option<String> {
     Some(view.local_data.join(", "))
 }
 
-fn runs_once(view: &ServiceView) -> bool {
-    view.spec.restart.condition == RestartCondition::Never
-}
-
 fn is_pinned(task: &Task) -> bool {
     matches!(kept_by(task), Some(RejectReason::VolumeElsewhere { .. }))
         || task.container.is_some() && task.desired == Desired::Run
-}
-
-/// The reason, if every other node rejects the task because it lacks the task's data.
-fn kept_by(task: &Task) -> Option<&RejectReason> {
-    let Some(Cause::NoNode { rejections }) = &task.status.cause else { return None };
-    let others = || rejections.iter().filter(|it| Some(&it.node) != task.node.as_ref()).map(|it| &it.reason);
-    others().next().filter(|_| others().all(RejectReason::is_data))
 }
 
 fn task_count(count: usize) -> String {
@@ -316,49 +305,5 @@ fn stays(left: &[Task], services: &[ServiceView], waited: Duration, nodes: &BTre
 }
 
 fn why(task: &Task, services: &[ServiceView]) -> String {
-    let once = services.iter().any(|view| view.id == task.service && view.one_off.is_some());
-    let job = |view: &&ServiceView| view.id == task.service && view.runs.is_some();
-    let changed = services.iter().find(job).is_some_and(|view| view.spec_version != task.spec_version);
-    let never = |view: &ServiceView| view.id == task.service && runs_once(view);
-    if let Some(name) = task.container.as_ref().filter(|_| task.desired == Desired::Run) {
-        return format!("a plain container is never moved, because its files are there; `rctl stop {name}` stops it");
-    }
-    match kept_by(task) {
-        Some(RejectReason::VolumeElsewhere { volume, .. }) => {
-            let node = task.node.as_ref().map(ToString::to_string).unwrap_or_default();
-            return format!(
-                "its volume {volume} keeps it there. To move both: `rctl volume move {volume}`, or `rctl node drain {node} \
-                 --volumes` for all volumes"
-            );
-        }
-        Some(RejectReason::DirectoryElsewhere { source, .. }) => {
-            return format!(
-                "its data in {} keeps it there. To move it: stop it, copy that directory to another node, and apply with \
-                 `x-pin: false` on the mount and a placement constraint for that node",
-                source.display()
-            );
-        }
-        _ => {}
-    }
-    match services.iter().find(|view| view.id == task.service).and_then(|view| view.assessment.blocked_moves.as_ref()) {
-        Some(blocked) if blocked.tasks.contains(&task.id) => {
-            return format!("waits for {}; --force moves it anyway", blocked.waits_for);
-        }
-        Some(blocked) if blocked.tasks.is_empty() => return format!("waits for {}", blocked.waits_for),
-        _ => {}
-    }
-    match (&task.status.cause, &task.desired) {
-        (Some(cause), _) => lists::cause(cause, now()),
-        (None, Desired::Run) if changed => {
-            "it is a run of a job that has changed since, so it runs to completion here".to_owned()
-        }
-        (None, Desired::Run) if once => {
-            format!("`rctl run` started it, so it runs to completion here; `rctl rm {}` stops it", task.service)
-        }
-        (None, Desired::Run) if services.iter().any(never) => {
-            format!("it has `restart: \"no\"`, so it runs until it exits; `rctl rm {}` stops it", task.service)
-        }
-        (None, Desired::Run) => "waiting for its turn: its service limits how many replicas move at a time".to_owned(),
-        (None, Desired::Stop(reason)) => format!("it is being stopped ({reason})"),
-    }
+    explain_wait(task, services, |cause| lists::cause(cause, now()))
 }
