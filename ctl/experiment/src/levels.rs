@@ -33,7 +33,7 @@ pub(crate) fn load(step: &StepStats) -> f64 {
 }
 
 impl<'a> Level<'a> {
-    fn new(steps: Vec<&'a StepStats>) -> Self {
+    pub(crate) fn new(steps: Vec<&'a StepStats>) -> Self {
         Self { load: steps.first().map_or(0.0, |step| load(step)), steps }
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use crate::{
     Experiment, Kind, Stage,
     grid::{Grid, Scaled},
+    limits,
     number::listed,
     reaction,
     run_stats::{Requests, RunStats, StepStats, percentiles},
@@ -26,6 +27,8 @@ pub(crate) struct Comparison<'a> {
     pub(crate) services: Vec<&'a str>,
     /// `p95 latency`, `mean latency`
     pub(crate) latency_name: String,
+    /// `p95 below 2 s`
+    limit: Option<String>,
 }
 
 /// One combination of the varied values. Each list has an entry for each valid run.
@@ -81,7 +84,8 @@ impl<'a> Comparison<'a> {
         let percentile = limited_percentile(experiment, &all);
         let latency_name = percentile.map_or("mean".to_owned(), |index| format!("p{}", percentiles(experiment)[index]));
         let policies = cells.into_iter().map(|(name, runs)| Policy::new(name, runs, &services, percentile)).collect();
-        Some(Self { policies, services, latency_name: latency_name + " latency" })
+        let limit = experiment.limit.as_ref().map(limits::describe);
+        Some(Self { policies, services, latency_name: latency_name + " latency", limit })
     }
 
     /// The names of the policies that beat this one.
@@ -103,7 +107,24 @@ impl<'a> Comparison<'a> {
             _ => format!("{} are the policies that no other beats {CRITERIA}.", listed(&names)),
         };
         let has_few_runs = self.policies.iter().any(|policy| policy.runs.len() < MIN_RUNS);
-        if has_few_runs { result + " With so few runs, that may be chance." } else { result }
+        let chance = if has_few_runs { " With so few runs, that may be chance." } else { "" };
+        format!("{}{result}{chance}", self.describe_misses().unwrap_or_default())
+    }
+
+    /// `“2 replicas” missed p95 below 2 s in 3 of 4 runs. `, or `None` if every run met the limit.
+    fn describe_misses(&self) -> Option<String> {
+        let count_misses = |policy: &Policy| {
+            policy.runs.iter().filter(|run| run.steps.iter().any(|step| step.held == Some(false))).count()
+        };
+        let failing = Vec::from_iter(self.policies.iter().filter(|policy| count_misses(policy) > 0));
+        let limit = self.limit.as_ref().filter(|_| !failing.is_empty())?;
+        let names = match failing.len() == self.policies.len() {
+            true => "Every policy".to_owned(),
+            false => listed(&Vec::from_iter(failing.iter().map(|policy| format!("“{}”", policy.name)))),
+        };
+        let missed: usize = failing.iter().map(|policy| count_misses(policy)).sum();
+        let runs: usize = failing.iter().map(|policy| policy.runs.len()).sum();
+        Some(format!("{names} missed {limit} in {missed} of {runs} runs. "))
     }
 }
 

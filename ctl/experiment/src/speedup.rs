@@ -79,9 +79,11 @@ pub(crate) fn sentences(experiment: &Experiment, runs: &[RunStats]) -> Vec<Strin
         let serial = serial.map(|serial| format!(" Amdahl's serial fraction is about {:.1} %.", 100.0 * serial));
         let (with, name) = (capitalized(grid.with(series, last.place).trim_start()), scaling.speedup_name());
         let (speedup, efficiency) = (times(last.speedup.value), share(last.efficiency.value));
-        let text = format!("{with}, the {name} over {baseline} is {speedup}, and the efficiency {efficiency}.");
-        let bound = if is_bound_by_rate(last.place) { " The offered rate limits that result." } else { "" };
-        Some(text + bound + &serial.unwrap_or_default())
+        let efficiency = match offered_ceiling(last.place) {
+            Some(_) => ". The offered rate limits that result, so the efficiency is unknown".to_owned(),
+            None => format!(", and the efficiency {efficiency}"),
+        };
+        Some(format!("{with}, the {name} over {baseline} is {speedup}{efficiency}.{}", serial.unwrap_or_default()))
     };
     let mut sentences: Vec<String> = grid.series.iter().filter_map(sentence).collect();
     if !sentences.is_empty()
@@ -92,15 +94,19 @@ pub(crate) fn sentences(experiment: &Experiment, runs: &[RunStats]) -> Vec<Strin
     sentences
 }
 
-/// Whether the cell kept up with a given rate, so that more replicas could not have completed more.
-fn is_bound_by_rate(place: &CellRuns) -> bool {
+/// The offered requests per second, if the cell kept up with them, so that more replicas could not have completed more.
+pub(crate) fn offered_ceiling(place: &CellRuns) -> Option<f64> {
     let level = Level::deciding(place);
     let keeps_up = level.steps.iter().all(|step| {
         let seconds = step.peak_seconds();
         let sent: u64 = seconds.iter().map(|second| second.sent).sum();
         step.peak_throughput().is_some_and(|completed| completed * seconds.len() as f64 >= MIN_COMPLETED * sent as f64)
     });
-    place.kind.is_given_load() && !level.is_closed_loop() && keeps_up
+    let offered = level.median(|step| {
+        let seconds = step.peak_seconds();
+        Some(seconds.iter().map(|second| second.sent).sum::<u64>() as f64 / seconds.len().max(1) as f64)
+    });
+    offered.filter(|_| place.kind.is_given_load() && !level.is_closed_loop() && keeps_up).map(|median| median.value)
 }
 
 pub(crate) fn superlinear_hint(efficiencies: impl IntoIterator<Item = f64>) -> Option<String> {

@@ -9,7 +9,7 @@ use crate::{
     number::{capitalized, percent, rate, significant, times},
     plot::{Axis, Mark, Name, Plot, Point, Scale},
     run_stats::RunStats,
-    speedup::{Speedup, speedups, superlinear_hint},
+    speedup::{Speedup, offered_ceiling, speedups, superlinear_hint},
     statistics::{Difference, Fit, Ratio},
 };
 
@@ -43,8 +43,8 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid, is_ma
     }
     page.table(&table(grid, scaling));
     compared(page, grid);
-    let scales =
-        grid.series.iter().any(|series| series.places.iter().filter(|place| place.median().is_some()).count() > 1);
+    let has_efficiency = |place: &&CellRuns| place.median().is_some() && offered_ceiling(place).is_none();
+    let scales = grid.series.iter().any(|series| series.places.iter().filter(has_efficiency).count() > 1);
     if let Some(unit) = unit.filter(|_| scales) {
         page.heading(2, &format!("{} per {unit}", subject(grid)));
         let caption =
@@ -90,7 +90,8 @@ fn speedup_marks(grid: &Grid, scaling: Scaling) -> Vec<Mark> {
         (Best::Low, Scaling::Weak) => (count, baseline),
     };
     let highest = speedups.iter().filter_map(position).map(|(_, median)| median).fold(0.0, f64::max);
-    let points = curve(series).into_iter().map(ideal).filter(|(_, value)| *value <= MAX_IDEAL_HEIGHT * highest);
+    let top = ceiling(grid).unwrap_or(MAX_IDEAL_HEIGHT * highest).max(baseline);
+    let points = curve(series).into_iter().map(ideal).filter(|(_, value)| *value <= top);
     let mut marks = vec![Mark::Ideal { points: points.collect() }];
     if grid.series.len() == 1 {
         for cell in &speedups[1..] {
@@ -98,6 +99,11 @@ fn speedup_marks(grid: &Grid, scaling: Scaling) -> Vec<Mark> {
         }
     }
     marks
+}
+
+/// The offered load, if it caps the throughput of any cell.
+fn ceiling(grid: &Grid) -> Option<f64> {
+    grid.places().filter_map(|(_, place)| offered_ceiling(place)).reduce(f64::max)
 }
 
 /// The x values of the fitted curve. They span only the counts that have a result, to avoid extrapolating.
@@ -129,7 +135,7 @@ fn plot(experiment: &Experiment, grid: &Grid, fits: &[Option<Fit>], mut marks: V
             lines.push(Mark::Fit { style, points: line });
         }
         let mut medians = Vec::new();
-        for place in &series.places {
+        for place in series.places.iter().filter(|place| !each || offered_ceiling(place).is_none()) {
             // In a comparison, one of the experiments may not have varied the replica count.
             let Some(x) = (if grid.axis.is_some() { place.count } else { Some(style as f64) }) else {
                 continue;
@@ -165,6 +171,10 @@ fn plot(experiment: &Experiment, grid: &Grid, fits: &[Option<Fit>], mut marks: V
     for y in grid.metric.iter().filter(|_| !each).flat_map(|metric| [metric.min, metric.max]).flatten() {
         extent.push(y);
         marks.push(Mark::Level { y, text: format!("limit {}", significant(y)) });
+    }
+    if let Some(y) = ceiling(grid).filter(|_| !each) {
+        extent.push(y);
+        marks.push(Mark::Level { y, text: "offered load".to_owned() });
     }
     lines.extend(marks);
     let per = grid.axis.filter(|_| each).and_then(Scaled::unit).map(|unit| format!(" per {unit}")).unwrap_or_default();
@@ -234,6 +244,9 @@ fn explanation(grid: &Grid, fits: &[Option<Fit>], has_ideal: bool) -> String {
         [first, ..] if has_ideal => text.push_str(&format!(" The dotted line is ideal scaling with {}.", first.name)),
         _ => {}
     }
+    if ceiling(grid).is_some() {
+        text.push_str(" No throughput can exceed the offered load, so counts that reach it have no efficiency.");
+    }
     if fits.iter().flatten().next().is_some() {
         text.push_str(" The dashed line is the Universal Scalability Law fitted to the runs");
         let banded = fits.iter().flatten().any(|fit| !fit.band.is_empty());
@@ -296,7 +309,8 @@ fn per_unit(page: &mut Page, grid: &Grid, unit: &str) {
     let mut rows = Vec::new();
     for series in &grid.series {
         let each = |place: &CellRuns| {
-            Some(place.median().filter(|_| !place.is_lower_bound())?.value / place.count.filter(|count| *count > 0.0)?)
+            let median = place.median().filter(|_| !place.is_lower_bound() && offered_ceiling(place).is_none())?;
+            Some(median.value / place.count.filter(|count| *count > 0.0)?)
         };
         let first = series.places.iter().find_map(each);
         for place in &series.places {

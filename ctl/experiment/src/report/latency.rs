@@ -20,6 +20,8 @@ use crate::{
 
 const OPEN_LOOP: &str = "Latency is measured from the time at which a request should have been sent.";
 const CLOSED_LOOP: &str = "A user waits for each response, so a slow service gets fewer requests.";
+const HOW_RUNS_ARE_COMBINED: &str =
+    "The table has the medians of the runs, but “Failed” counts the requests of all runs.";
 
 /// One line of a plot: its name, and its levels with their horizontal positions.
 type Curve<'a> = (String, Vec<(f64, Level<'a>)>);
@@ -33,6 +35,8 @@ struct Figure<'a> {
     by: String,
     /// Whether the report's scaling curve already shows these throughputs.
     has_scaling_curve: bool,
+    /// Whether single runs get marks. They show the spread where the runs are too few for an interval.
+    shows_runs: bool,
     is_closed_loop: bool,
 }
 
@@ -50,14 +54,17 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
     if grid.places().any(|(_, place)| levels(place).iter().any(Level::is_overloaded)) {
         caption.push_str(" At a hollow mark, the stack was overloaded.");
     }
-    if let Some(axis) = grid.axis
-        && grid.places().all(|(_, place)| levels(place).len() <= 1)
-    {
+    let has_one_load = grid.places().all(|(_, place)| levels(place).len() <= 1);
+    let axis = grid.axis.filter(|axis| has_one_load || axis.unit().is_some());
+    if let Some(axis) = axis {
+        let load = if grid.is_measured() { "its own capacity" } else { "its highest load" };
         page.heading(2, &format!("Latency by {}", axis.title()));
+        let caption = format!("Each configuration is at {load}, and each faint mark is one run. {caption}");
         page.figure(&Figure::by_axis(experiment, grid, axis).plots(), &caption);
-    } else if table.rows.len() == 1 {
+    }
+    if axis.is_none() && table.rows.len() == 1 {
         page.heading(2, "Throughput and latency").text(if is_closed_loop { CLOSED_LOOP } else { OPEN_LOOP });
-    } else {
+    } else if axis.is_none() || !has_one_load {
         page.heading(2, if is_closed_loop { "Throughput and latency by users" } else { "Latency by rate" });
         // Without an axis, each series has one cell, so all fit into one figure.
         for group in grid.series.chunks(if grid.axis.is_some() { 1 } else { grid.series.len() }) {
@@ -69,11 +76,8 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
             page.figure(&figure.plots(), &caption);
         }
     }
-    if grid.is_measured() {
-        page.folded("All rates as a table", |page| _ = page.table(&table));
-    } else {
-        page.table(&table);
-    }
+    let write_table = |page: &mut Page| _ = page.table(&table).special("quiet", HOW_RUNS_ARE_COMBINED);
+    if grid.is_measured() { _ = page.folded("All rates as a table", write_table) } else { write_table(page) }
 }
 
 fn is_closed_loop(grid: &Grid) -> bool {
@@ -94,10 +98,12 @@ pub(super) fn index(experiment: &Experiment, percentile: f64) -> usize {
 }
 
 impl<'a> Figure<'a> {
-    /// One line for each series, whose cells have one load each.
-    fn by_axis(experiment: &'a Experiment, grid: &Grid<'a>, axis: Scaled) -> Self {
+    /// One line for each series. A cell is shown at its capacity, or else at its highest load.
+    fn by_axis(experiment: &'a Experiment, grid: &'a Grid<'a>, axis: Scaled) -> Self {
+        let level = |place| if grid.is_measured() { Some(Level::deciding(place)) } else { levels(place).pop() };
         let curves = grid.series.iter().map(|series| {
-            let points = series.places.iter().filter_map(|place| place.count.zip(levels(place).pop()));
+            let points = series.places.iter().filter_map(|place| place.count.zip(level(place)));
+            let points = points.filter(|(_, level)| !level.steps.is_empty());
             (series.name.clone(), points.collect())
         });
         Self {
@@ -106,6 +112,7 @@ impl<'a> Figure<'a> {
             x: across(experiment, grid),
             by: axis.title(),
             has_scaling_curve: axis.unit().is_some(),
+            shows_runs: true,
             is_closed_loop: is_closed_loop(grid),
         }
     }
@@ -133,7 +140,7 @@ impl<'a> Figure<'a> {
                 points.iter_mut().for_each(|(position, _)| *position = slot as f64);
             }
         }
-        Self { experiment, curves, x, by: by.to_owned(), has_scaling_curve: false, is_closed_loop }
+        Self { experiment, curves, x, by: by.to_owned(), has_scaling_curve: false, shows_runs: false, is_closed_loop }
     }
 
     fn levels(&self) -> impl Iterator<Item = &Level<'_>> {
@@ -188,6 +195,11 @@ impl<'a> Figure<'a> {
                 let at = (*x, median.value);
                 let interval = median.interval.map(|interval| (interval.low, interval.high));
                 heights.extend(interval.map_or([median.value; 2], Into::into));
+                for step in level.steps.iter().filter(|_| self.shows_runs) {
+                    let Some(run) = value(&Level::new(vec![step])) else { continue };
+                    heights.push(run.value);
+                    marks.push(Mark::Point { style, at: (*x, run.value), kind: Point::Run, aside: -9.0 });
+                }
                 marks.push(Mark::Point { style, at, kind: Point::Median(interval), aside: 0.0 });
                 if level.is_overloaded() {
                     marks.push(Mark::Point { style, at, kind: Point::Overloaded, aside: 0.0 });

@@ -33,7 +33,8 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, comparison: &Compa
     page.table(&table(comparison, true));
     page.special(
         "quiet",
-        "A policy beats another if it is more than 5 % better in one of the three, and no more than 5 % worse in any.",
+        "The table has the medians of the runs, except for the failures of all runs. By those medians, a policy beats \
+         another if it is more than 5 % better in one of the three, and no more than 5 % worse in any.",
     );
 }
 
@@ -129,11 +130,14 @@ pub(super) fn table(comparison: &Comparison, with_intervals: bool) -> Table {
         }
     };
     let row = |policy: &Policy| {
+        let requests = policy.runs.iter().map(|run| run.requests());
+        let (sent, failed) = requests.fold((0, 0), |sum, run| (sum.0 + run.0, sum.1 + run.1));
         vec![
             policy.name.clone(),
             cell(&policy.cost, rate),
             cell(&policy.latency, time),
             cell(&policy.failed, failed_text),
+            failed_text(failed as f64 / sent.max(1) as f64),
             comparison.better_than(policy).join("; "),
         ]
     };
@@ -142,6 +146,7 @@ pub(super) fn table(comparison: &Comparison, with_intervals: bool) -> Table {
         number("Replica-seconds"),
         number(comparison.latency_name.replace("mean", "Mean")),
         number("Failed"),
+        number("Failed in all runs"),
         words("Beaten by"),
     ];
     Table { caption: "Policies".to_owned(), columns, rows: comparison.policies.iter().map(row).collect() }

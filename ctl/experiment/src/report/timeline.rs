@@ -37,17 +37,19 @@ pub(super) fn write_all(
     if !runs.is_empty() {
         page.heading(2, heading);
     }
-    let mut shown = Vec::new();
-    for (title, run) in runs {
+    // Repetitions mostly look alike, so each cell shows only its first run with the most failed requests.
+    let shown = |cell: &Vec<String>| {
+        let valid = runs.iter().map(|(_, run)| run).filter(|run| run.cell == *cell && run.doubts.is_empty());
+        valid.rev().max_by_key(|run| run.requests().1).map(|run| run.number)
+    };
+    for (title, run) in &runs {
         let fill = |page: &mut Page| write(page, experiment, run, summary);
         if !run.doubts.is_empty() {
             page.folded(&format!("{title} (excluded)"), fill);
-        } else if shown.contains(&&run.cell) {
-            // Repetitions mostly look alike.
-            page.folded(&title, fill);
+        } else if shown(&run.cell) == Some(run.number) {
+            fill(page.heading(3, title));
         } else {
-            shown.push(&run.cell);
-            fill(page.heading(3, &title));
+            page.folded(title, fill);
         }
     }
 }

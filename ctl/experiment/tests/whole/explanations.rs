@@ -276,3 +276,24 @@ fn workers_behind_the_requested_service_are_not_called_idle() {
     has(&text, "If it works from a queue instead");
     assert!(!text.contains("waiting for requests"), "{text}");
 }
+
+#[test]
+fn a_scaling_report_plots_latency_by_replicas_and_claims_no_efficiency_at_the_offered_load() {
+    let counts = ["1", "2", "3", "4"];
+    let experiment = Experiment { limit: None, ..experiment(&[("web", &counts)]) };
+    let mut sample = Sample::new(10);
+    let runs = counts.map(|count| {
+        let capacity = 24.0 * count.parse::<f64>().unwrap();
+        let mut run = sample.rates(1, &[count], capacity, &[15.0, 35.0, 65.0]);
+        run.steps[2].seconds.iter_mut().for_each(|second| second.sent = 65);
+        run.steps[2].throughput = Some(capacity.min(65.0));
+        run
+    });
+    let page = page(&experiment, &runs);
+    for words in ["<h2>Latency by replicas of web", "<h2>Latency by rate", ">offered load<", "efficiency is unknown"] {
+        has(&page, words);
+    }
+    let per_replica = page.split("<caption>Responses per second per replica").nth(1).unwrap();
+    let per_replica = per_replica.split("</table>").next().unwrap();
+    assert_eq!((per_replica.matches(">100 %<").count(), per_replica.matches(">–<").count()), (2, 4), "{per_replica}");
+}

@@ -98,3 +98,15 @@ fn the_scalability_law_is_fitted_only_to_saturated_replicas() {
         assert_eq!(page(&experiment, &runs).contains("contention"), is_fitted, "at {rate}");
     }
 }
+
+#[test]
+fn the_headline_names_the_policies_that_missed_the_limit() {
+    let (unlimited, mut runs) = scaling_runs();
+    let experiment = Experiment { limit: experiment(&[]).limit, ..unlimited };
+    for run in runs.iter_mut().filter(|run| run.cell == [POLICIES[1]] && run.repetition <= 4) {
+        run.steps[0].held = Some(false);
+    }
+    let terminal = summary(&experiment, &runs);
+    let headline = terminal.lines().next().unwrap();
+    assert!(headline.starts_with("“concurrency: 4” missed p") && headline.contains(" in 4 of 6 runs. "), "{headline}");
+}
