@@ -110,5 +110,6 @@ fn mounts_take_buildkits_spellings() {
 fn a_later_stage_is_not_taken_for_an_image() {
     let file = crate::parse("FROM a AS first\nCOPY --from=later / /\nFROM first AS later").unwrap();
     let problem = Graph::new(file, Options::default()).unwrap_err();
-    assert_eq!((problem.line, problem.kind), (2, crate::ProblemKind::LaterStage("later".to_owned())));
+    assert_eq!(problem.line, 2);
+    assert!(matches!(&problem.kind, crate::ProblemKind::LaterStage(name) if name == "later"), "{problem:?}");
 }
