@@ -25,8 +25,9 @@ pub fn must_be_watched(state: &ClusterState, task: &Arc<Task>, clock: &Clock) ->
     matches!(record.condition, ReplicaCondition::Monitored { .. } | ReplicaCondition::Recovering { .. })
 }
 
-/// Whether the service's task spec has been up for the monitor period, with its present data and since its last crash.
-/// False if the file asks for that period, or if a failure could still roll the service back.
+/// Whether the service's task spec has been up for the monitor period, with its present data, and since its last crash
+/// and the last other spec, which may have migrated that data. False if the file asks for that period, or if a failure
+/// could still roll the service back.
 pub(super) fn has_been_stable(state: &ClusterState, service: &Service, clock: &Clock) -> bool {
     let monitor = service.update_policy().monitor;
     if monitor != UpdatePolicy::default().monitor || service.rollout.is_provisional() {
@@ -36,15 +37,15 @@ pub(super) fn has_been_stable(state: &ClusterState, service: &Service, clock: &C
     let same_spec = service.specs.iter().filter(|(_, spec)| ***spec == service.spec.task);
     let versions: BTreeSet<Version> = same_spec.map(|(version, _)| *version).collect_set();
     let mut last_stable = None;
-    let mut last_crashed = None;
-    for task in state.tasks_of(&service.id).filter(|task| versions.contains(&task.spec_version)) {
-        if history::exit(task) == Some(Exit::ByItself) {
-            last_crashed = last_crashed.max(Some(task.created));
+    let mut last_doubtful = None;
+    for task in state.tasks_of(&service.id) {
+        if !versions.contains(&task.spec_version) || history::exit(task) == Some(Exit::ByItself) {
+            last_doubtful = last_doubtful.max(Some(task.created));
         } else if history::has_lasted(task, monitor, clock) {
             last_stable = last_stable.max(Some(task.created));
         }
     }
-    last_stable > last_crashed.max(last_data_change(state, service))
+    last_stable > last_doubtful.max(last_data_change(state, service))
 }
 
 /// Whether a probe or a listening socket shows that the task has started, and it follows no failure.

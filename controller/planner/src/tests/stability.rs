@@ -122,6 +122,14 @@ fn a_first_start_and_an_update_are_watched_once() {
 }
 
 #[test]
+fn a_return_to_an_earlier_version_is_watched() {
+    let mut cluster = Cluster::stable(web(2));
+    cluster.update(ServiceSpec::of_image("web:2", 2));
+    cluster.pass(MINUTE);
+    assert_eq!(cluster.update(web(2)), MONITOR);
+}
+
+#[test]
 fn a_version_that_has_not_lasted_yet_is_watched() {
     assert_eq!(Cluster::new(web(1), true).restart(), MONITOR);
 }

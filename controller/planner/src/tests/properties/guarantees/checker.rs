@@ -9,7 +9,7 @@ use roster_model::{
     id::{ServiceId, Slot, Version},
     node::{Availability, Node},
     service_state::ServiceState,
-    spec::{Condition, FailureAction, ServiceSpec, UpdateOrder},
+    spec::{Condition, FailureAction, ServiceSpec, UpdateOrder, UpdatePolicy},
     task::{Desired, Task},
 };
 
@@ -265,7 +265,13 @@ impl Checker<'_> {
             |run: &&Container| run.version == service.spec_version && run.has_lasted(policy.monitor.as_secs());
         let is_exempt = policy.failure_action == FailureAction::Continue || self.hosts.disturbed.contains(&service.id);
         let is_proved = replicas.values().flatten().any(has_lasted) || !updated().any(|run| run.serves());
-        self.require(is_exempt || is_proved, "the first new replica lasts for `monitor`", &service.id);
+        // A restart, or a repeated apply, of a spec that has lasted needs no new proof with the default `monitor`.
+        let has_current_spec =
+            |run: &Container| service.specs.get(&run.version).is_some_and(|spec| **spec == service.spec.task);
+        let is_restart = has_current_spec(stopped)
+            && policy.monitor == UpdatePolicy::default().monitor
+            && replicas.values().flatten().any(|run| has_current_spec(run) && run.has_lasted(policy.monitor.as_secs()));
+        self.require(is_exempt || is_proved || is_restart, "the first new replica lasts for `monitor`", &service.id);
     }
 
     /// An agent is about to start a container.
