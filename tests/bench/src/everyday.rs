@@ -9,6 +9,7 @@ mod files;
 mod images;
 mod inputs;
 mod samples;
+mod side;
 mod stacks;
 mod testbed;
 

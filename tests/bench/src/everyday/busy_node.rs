@@ -9,7 +9,8 @@ use roster_tests::drive::Rctl;
 
 use super::{
     inputs::{Size, write_image, write_input},
-    testbed::{Result, Side, Testbed, only},
+    side::Side,
+    testbed::{Result, Testbed, only},
 };
 
 const PAUSE: Duration = Duration::from_millis(200);

@@ -3,7 +3,8 @@
 use super::{
     inputs::{MANY_FILES, Size, all_sizes, wait_until_written, write_input},
     samples::Work,
-    testbed::{Result, Side, Testbed, only, rctl_and},
+    side::Side,
+    testbed::{Result, Testbed, only, rctl_and},
 };
 
 /// Without the wait for `monitor`, which the section `apply` includes.

@@ -5,7 +5,8 @@ use std::{fs, time::SystemTime};
 use super::{
     inputs::{Size, all_sizes, fill, wait_until_written, write_image, write_input},
     samples::Work,
-    testbed::{Result, Scripts, Side, Testbed, on_all, rctl_and, rctl_and_docker},
+    side::Side,
+    testbed::{Result, Scripts, Testbed, on_all, rctl_and, rctl_and_docker},
 };
 
 const SIDES: [Side; 3] = [Side::Rctl, Side::Api, Side::Docker];

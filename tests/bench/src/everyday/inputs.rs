@@ -9,7 +9,10 @@ use std::{
     time::Duration,
 };
 
-use super::testbed::{Result, Side, Testbed, only};
+use super::{
+    side::Side,
+    testbed::{Result, Testbed, only},
+};
 
 const FILES_PER_DIRECTORY: usize = 50;
 const SMALL_FILE_BYTES: usize = 1000;

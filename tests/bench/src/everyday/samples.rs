@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::testbed::Side;
+use super::side::Side;
 use crate::{
     median,
     report::{Aim, Better, Row},

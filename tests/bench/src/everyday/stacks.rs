@@ -9,7 +9,8 @@ use roster_tests::{
 
 use super::{
     samples::Work,
-    testbed::{Result, Side, Testbed, on_all, only, rctl_and, rctl_and_compose, rctl_and_docker},
+    side::Side,
+    testbed::{Result, Testbed, on_all, only, rctl_and, rctl_and_compose, rctl_and_docker},
 };
 use crate::weight::cpu_seconds;
 

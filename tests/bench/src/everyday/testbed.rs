@@ -21,7 +21,10 @@ use roster_tests::{
 };
 use tempfile::TempDir;
 
-use super::samples::{Samples, Work};
+use super::{
+    samples::{Samples, Work},
+    side::Side,
+};
 use crate::report::Row;
 
 pub(super) type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
@@ -29,18 +32,6 @@ pub(super) type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 const SCRIPT_TIMEOUT_SECONDS: &str = "600";
 /// Samples per round of a command that changes nothing.
 const REPETITIONS: usize = 3;
-
-/// An interface of Roster, or a peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Side {
-    Rctl,
-    /// Docker's client or Compose, connected to `rctl docker-api`.
-    Api,
-    Page,
-    Docker,
-    Rsync,
-    Tar,
-}
 
 /// The same work as a shell script for each side.
 ///
@@ -60,23 +51,6 @@ pub(super) struct Testbed {
     files: TempDir,
     with_peers: bool,
     samples: Mutex<Samples>,
-}
-
-impl Side {
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Rctl => "rctl",
-            Self::Api => "api",
-            Self::Page => "page",
-            Self::Docker => "docker",
-            Self::Rsync => "rsync",
-            Self::Tar => "tar",
-        }
-    }
-
-    pub(super) fn is_peer(self) -> bool {
-        matches!(self, Self::Docker | Self::Rsync | Self::Tar)
-    }
 }
 
 /// A script that works with rctl and with Docker's client.
