@@ -8,7 +8,7 @@ use std::{
 };
 
 use path_clean::clean;
-use roster_model::{collect::CollectBTree, spec::ServiceSpec};
+use roster_model::spec::ServiceSpec;
 
 use super::{
     Options,
@@ -57,8 +57,9 @@ pub(super) fn pairs(context: &mut Context<'_>, fields: &Fields<'_>) -> BTreeMap<
             context.error(node.span, format!("more than {MAX_ENV_FILES} env files")).help("merge some of them");
         }
         for file in files.into_iter().take(MAX_ENV_FILES) {
+            let variables = context.variables(file.span);
             let known = |name: &str| own.get(name).or_else(|| environment.get(name)).and_then(Option::as_deref);
-            let values = load(context, &file, &known);
+            let values = load(context, &file, &|name| variables.get(name).or_else(|| known(name)));
             environment.extend(values.into_iter().map(|(name, value)| (name, Some(value))));
         }
     }
@@ -87,10 +88,14 @@ fn own(context: &mut Context<'_>, node: &Node) -> BTreeMap<String, Option<String
     environment
 }
 
-/// Reads `label_file`, which has the syntax of an env file.
+/// Reads `label_file`, which has the syntax of an env file. As in Compose, its variables are only the earlier labels.
 pub(super) fn labels(context: &mut Context<'_>, node: &Node) -> BTreeMap<String, String> {
-    let files = listed(context, node, "label_file");
-    files.into_iter().take(MAX_ENV_FILES).flat_map(|file| load(context, &file, &|_| None)).collect_map()
+    let mut labels: BTreeMap<String, String> = BTreeMap::new();
+    for file in listed(context, node, "label_file").into_iter().take(MAX_ENV_FILES) {
+        let values = load(context, &file, &|name| labels.get(name).map(String::as_str));
+        labels.extend(values);
+    }
+    labels
 }
 
 /// The bytes that the service's variables and labels take at least in a request.
@@ -142,8 +147,8 @@ fn one(context: &mut Context<'_>, node: &Node, key: &str) -> Option<EnvFile> {
     Some(EnvFile { path: context.host_path(path.span, text)?, required, raw, span: path.span })
 }
 
-/// Reads an env file. `known` supplies fallback values for variables that the Compose file's environment lacks.
-fn load(context: &mut Context<'_>, file: &EnvFile, known: Lookup<'_>) -> BTreeMap<String, String> {
+/// Reads an env file. `lookup` has the variables that it may use, besides its own.
+fn load(context: &mut Context<'_>, file: &EnvFile, lookup: Lookup<'_>) -> BTreeMap<String, String> {
     let name = files::shown(&file.path);
     let bytes = match files::bytes(&file.path) {
         Ok(bytes) => bytes,
@@ -159,11 +164,9 @@ fn load(context: &mut Context<'_>, file: &EnvFile, known: Lookup<'_>) -> BTreeMa
             return BTreeMap::new();
         }
     };
-    let variables = context.variables(file.span);
-    let lookup = |name: &str| variables.get(name).or_else(|| known(name));
     files::variables(name, Ok(bytes), context.diagnostics, |source, diagnostics| match file.raw {
-        true => env_file::parse_raw(source, &lookup, diagnostics),
-        false => env_file::parse(source, &lookup, diagnostics),
+        true => env_file::parse_raw(source, lookup, diagnostics),
+        false => env_file::parse(source, lookup, diagnostics),
     })
 }
 

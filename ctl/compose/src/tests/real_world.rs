@@ -158,7 +158,7 @@ fn a_service_name_with_dots_becomes_an_alias() {
 networks: {back: }
 ";
     let (stack, warnings) = read_with(text, &[]).unwrap_or_else(|problems| panic!("{problems}"));
-    assert_eq!(warnings.len(), 4, "{warnings:?}");
+    assert!(warnings.is_empty(), "{warnings:?}");
     let service = |name: &str| &stack.services[&name.parse().expect("a name")];
     let aliases = |name: &str| -> Vec<String> {
         service(name).task.networks.iter().map(|it| Vec::from_iter(it.aliases.clone()).join(" ")).collect()

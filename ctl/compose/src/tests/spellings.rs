@@ -73,7 +73,7 @@ fn names_are_normalized_everywhere() {
     let loaded = load_of(&[("a.yaml", text)], &["a.yaml"], &Options::default()).expect("a good spec");
     assert_eq!(loaded.stack.name.as_str(), "myshop");
     assert_eq!(loaded.stack.services.keys().map(ServiceName::as_str).collect::<Vec<_>>(), ["db", "web"]);
-    assert_eq!(loaded.warnings[0].message, "the service \"DB\" is renamed to \"db\"");
+    assert_eq!(loaded.renamed["DB"], "db");
 }
 
 #[test]

@@ -13,7 +13,7 @@ use std::{
 
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
-use roster_compose::{Loaded, Options};
+use roster_compose::{Loaded, Options, build_spec::Dockerfile};
 
 fn number(variable: &str, default: u64) -> u64 {
     env::var(variable).map_or(default, |text| text.parse().expect("a number"))
@@ -31,6 +31,10 @@ fn resolve_with_compose(program: &Path, directory: &Path) -> Option<String> {
 fn describe(mut loaded: Loaded) -> Vec<String> {
     for service in loaded.stack.services.values_mut() {
         service.task.ports.sort_by_key(|port| format!("{port:?}"));
+    }
+    // Compose prints the default path of a Dockerfile.
+    for build in loaded.builds.values_mut().filter(|build| matches!(build.dockerfile, Dockerfile::File(None))) {
+        build.dockerfile = Dockerfile::File(build.dockerfile_path(None));
     }
     format!("{:#?}\n{:#?}", loaded.stack, loaded.builds).lines().map(str::to_owned).collect()
 }
