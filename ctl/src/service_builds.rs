@@ -117,8 +117,8 @@ pub(crate) async fn build_services(
             let name = &spec.task.image;
             let name = name.split_once('@').map_or(name.as_str(), |(name, _)| name);
             spec.task.image = format!("{name}@{}", built.image);
-            images.insert(service, built.image);
         }
+        images.insert(service, built.image);
     }
     Ok(())
 }

@@ -51,6 +51,7 @@ pub(crate) async fn resolve_targets(command: &mut Command, options: &ConnectOpti
     let mut warnings = BTreeMap::new();
     normalize_names(command);
     if !add_default(command, options).await? {
+        skip_undeployed(command, options).await?;
         warnings = qualify(command, options).await?;
     }
     let Some(mut changed) = changed_objects(command)? else { return Ok(()) };
@@ -82,6 +83,31 @@ fn normalize_names(command: &mut Command) {
     {
         names.into_iter().for_each(|name| *name = project.normalize(name));
     }
+}
+
+/// As in Compose, a script may stop or remove a list of services of which only some are deployed.
+async fn skip_undeployed(command: &mut Command, options: &ConnectOptions) -> Result<(), Error> {
+    let (Command::Stop(Stop { targets, .. })
+    | Command::Restart(Restart { targets, .. })
+    | Command::Rm(Rm { targets, .. })) = command
+    else {
+        return Ok(());
+    };
+    let Some(project) = (targets.len() > 1).then(current_if_readable).flatten() else { return Ok(()) };
+    let (_, listed) = list_services(options).await?;
+    let is_known = |name: &str| {
+        listed.iter().any(|view| match &view.container {
+            Some(container) => container.name.as_str() == name,
+            None => view.id.name.as_str() == name || view.id.stack.as_str() == name,
+        })
+    };
+    let (skipped, kept): (Vec<String>, Vec<String>) =
+        targets.iter().cloned().partition(|name| project.services.contains_key(name) && !is_known(name));
+    if !skipped.is_empty() && !kept.is_empty() {
+        notice::note(&format!("not deployed, and therefore skipped: {}", skipped.join(", ")));
+        *targets = kept;
+    }
+    Ok(())
 }
 
 /// A script is only warned if the command moves a tag, or changes nothing, like a nightly backup of all stacks.
@@ -203,7 +229,18 @@ async fn qualify(command: &mut Command, options: &ConnectOptions) -> Result<BTre
             continue;
         }
         let meaning = if is_in_project { project.meaning(service, &deployed) } else { Meaning::AsTyped };
+        let is_other_stack = is_stack && project.stack(&deployed) != Some(name.as_str());
+        let is_file_service = project.outline.as_ref().is_some_and(|outline| outline.services.contains_key(service));
         match (meaning, container) {
+            // `rm -v redis` in a project with that service must not delete the data of a stack named redis.
+            (Meaning::AsTyped | Meaning::NotDeployed { .. }, None)
+                if is_other_stack && is_file_service && access == Change && !is_run =>
+            {
+                return Err(Error::NotFound(format!(
+                    "this project's service {service} is not deployed: run `rctl apply`, or write {name}/ for the stack \
+                     of that name"
+                )));
+            }
             // `rm` refuses a name that a plain container has too, because a wrong guess cannot be undone.
             (Meaning::Own(_), Some(_)) if is_removal => {}
             (Meaning::Own(id), _) if count > 1 || container.is_some() => *name = format!("{}/{name}", id.stack),

@@ -123,9 +123,9 @@ pub struct Run {
     /// For a service of the project: use its edited sources [default on a terminal, if it has `build`]
     #[arg(long)]
     pub build: bool,
-    /// Ignored: dependencies are started only for a service that is not deployed
-    #[arg(long, hide = true)]
-    no_deps: bool,
+    /// If the service must be deployed first: do not start the services that it depends on
+    #[arg(long)]
+    pub no_deps: bool,
     /// If the service must be deployed first: take no snapshot of the volumes with `x-snapshots`
     #[arg(long)]
     pub no_snapshot: bool,

@@ -317,10 +317,10 @@ fn image_inspect_takes_an_output_format() {
 }
 
 #[test]
-fn a_project_name_that_a_command_lacks_points_to_the_variable() {
+fn a_project_name_that_a_command_lacks_points_to_the_leading_option() {
     for line in ["build -p shop", "ps --project-name=shop"] {
         let error = parse(words(line)).unwrap_err().to_string();
-        assert!(error.contains("COMPOSE_PROJECT_NAME=NAME"), "{line}: {error}");
+        assert!(error.contains("put it before the command"), "{line}: {error}");
     }
 }
 

@@ -6,6 +6,7 @@ use roster_client::{Client, ConnectOptions, Containers, Transport};
 use roster_ctl_common::{
     error::{Error, Outcome},
     output::write_out,
+    project,
     service_list::listed,
     style::BUSY,
     text::clean,
@@ -22,6 +23,14 @@ use crate::{
 };
 
 pub(crate) async fn create_only(args: Create, options: &ConnectOptions) -> Result<Outcome, Error> {
+    // `docker compose create web` means the service, and a registry's image of that name is unrelated to the project.
+    let service = project::current_if_readable().and_then(|mut project| project.services.remove(&args.image));
+    if args.settings == Settings::default() && service.is_some_and(|service| !service.is_named_after_image) {
+        return Err(Error::Usage(format!(
+            "{0} is a service of this project: `rctl up {0}` creates and starts it; write {0}:latest for the image",
+            args.image
+        )));
+    }
     let container =
         create(&roster_client::connected(options).await?, &args.image, &args.process, &args.settings).await?;
     write_out(&format!("{}\n", container.id)).map(|()| Outcome::Done)

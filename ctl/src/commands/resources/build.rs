@@ -43,13 +43,15 @@ fn needs_directory(args: &Build) -> bool {
         || args.iidfile.is_some()
 }
 
-/// Whether the argument names a service of the project. For scripts, a directory of the same name takes precedence.
+/// Whether the argument names a service of the project. A directory of the same name takes precedence
+/// only in a script that reads the image's ID, because nothing else can use an image without a name.
 fn is_service(args: &Build, directory: &Path) -> bool {
     let name = directory.to_string_lossy();
     if needs_directory(args) || !project::current_if_readable().is_some_and(|project| project.has_service(&name)) {
         return false;
     }
-    let is_directory = directory.join("Dockerfile").is_file() && screen::width().is_none() && !project::is_selected();
+    let reads_id = args.quiet && screen::width().is_none() && !project::is_selected();
+    let is_directory = reads_id && directory.join("Dockerfile").is_file();
     if is_directory {
         notice::note(&format!("this builds the directory {name}; `rctl apply {name}` builds and deploys the service"));
     }

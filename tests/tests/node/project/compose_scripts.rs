@@ -78,6 +78,10 @@ fn one_apply_delivers_the_change_of_a_base_and_down_spares_the_images_of_others(
     project.ok("up --no-build");
     assert_eq!(deployed(), "3\n");
 
+    edit(4);
+    project.ok("up app");
+    assert_eq!(deployed(), "4\n");
+
     let other = Project::new(&cluster, &format!("name: other\nservices: {{web: {{image: roster-hello, {IDLE}}}}}"));
     other.ok("up");
     let images = || ["shop-app", "localhost/base", "roster-hello"].map(|name| project.ok("image ls").contains(name));
@@ -130,5 +134,31 @@ fn the_plan_names_a_deployed_command_whose_backslashes_change_their_meaning() {
     let unchanged = project.rctl("plan");
     assert!(unchanged.code == 0 && !unchanged.stderr.contains("meaning"), "{unchanged:?}");
     project.ok("down");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_service_that_is_not_deployed_means_no_other_stack_or_image() {
+    let cluster = Cluster::start();
+    let other = Project::new(&cluster, &format!("name: redis\nservices: {{store: {{image: roster-hello, {IDLE}}}}}"));
+    other.ok("up");
+    let project = Project::new(
+        &cluster,
+        &format!(
+            "name: shop\nservices:\n  redis: {{image: roster-hello, {IDLE}}}\n  web: {{image: roster-hello, {IDLE}}}\n  \
+             db: {{image: roster-hello, {IDLE}}}\n  tool: {{image: roster-hello, depends_on: [db]}}\n"
+        ),
+    );
+    for (line, advice) in [("rm -fsv redis", "write redis/ for the stack"), ("create web", "`rctl up web`")] {
+        let refused = project.rctl(line);
+        assert!(refused.code != 0 && refused.stderr.contains(advice), "{refused:?}");
+    }
+    project.ok("up web");
+    project.ok("run --rm --no-deps tool true");
+    project.ok("rm -f web db");
+    assert_eq!(project.ok("services -q"), "redis/store\nshop/tool\n");
+    project.ok("down");
+    other.ok("down");
     cluster.down();
 }

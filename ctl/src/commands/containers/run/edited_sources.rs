@@ -7,9 +7,9 @@ use roster_ctl_common::{
     notice, project, service_list, terminal,
 };
 use roster_model::{
-    id::ServiceId,
+    id::{ServiceId, ServiceName},
     report::ServiceView,
-    spec::{Mode, ServiceSpec},
+    spec::{Mode, ServiceSpec, StackSpec},
 };
 
 use crate::{
@@ -48,6 +48,9 @@ pub(crate) async fn prepare(
     if let Some(refusal) = sources.loaded.stack.services.get(&id.name).and_then(|spec| spec.task.one_off_refusal()) {
         return Err(Error::Refused(format!("cannot run {id}: {refusal}")));
     }
+    if args.no_deps {
+        remove_dependencies(&mut sources.loaded.stack, &id.name);
+    }
     let mut guard = ApplyGuard::new(&sources.loaded, options).await;
     // Without --build, the user was asked when a deployed service's name was resolved.
     guard.is_confirmed = !args.build && services.iter().any(|view| view.id == id);
@@ -61,6 +64,15 @@ pub(crate) async fn prepare(
     }
     args.service = id.to_string();
     Ok(spec)
+}
+
+/// Keeps the service's steps of `pre_start`, which are part of it.
+fn remove_dependencies(stack: &mut StackSpec, service: &ServiceName) {
+    let steps = stack.services.iter().filter(|(_, spec)| spec.step_of() == Some(service.as_str()));
+    let steps: Vec<ServiceName> = steps.map(|(name, _)| name.clone()).collect();
+    if let Some(spec) = stack.services.get_mut(service) {
+        spec.depends_on.retain(|name, _| steps.contains(name));
+    }
 }
 
 const NO_REPLICAS: Mode = Mode::Replicated { replicas: 0 };
