@@ -16,10 +16,24 @@ use super::{
 const MAX_VALUES: usize = 4 << 20;
 
 /// Returns the variables that the file defines. For interpolation, `outer` takes precedence over earlier lines of the
-/// file.
-pub(super) fn parse(source: &Source, outer: Lookup<'_>, diagnostics: &mut Diagnostics) -> BTreeMap<String, String> {
-    let mut reader =
-        Reader { source, text: source.text(), at: 0, name: "", outer, diagnostics, values: BTreeMap::new(), size: 0 };
+/// file, and those over the variables of `earlier` files.
+pub(super) fn parse(
+    source: &Source,
+    outer: Lookup<'_>,
+    earlier: &BTreeMap<String, String>,
+    diagnostics: &mut Diagnostics,
+) -> BTreeMap<String, String> {
+    let mut reader = Reader {
+        source,
+        text: source.text(),
+        at: 0,
+        name: "",
+        outer,
+        earlier,
+        diagnostics,
+        values: BTreeMap::new(),
+        size: 0,
+    };
     reader.file();
     reader.values
 }
@@ -56,6 +70,7 @@ struct Reader<'a, 'v> {
     /// The variable that is being defined.
     name: &'a str,
     outer: Lookup<'v>,
+    earlier: &'a BTreeMap<String, String>,
     diagnostics: &'a mut Diagnostics,
     values: BTreeMap<String, String>,
     size: usize,
@@ -219,8 +234,9 @@ impl<'a> Reader<'a, '_> {
     }
 
     fn expanded(&mut self, raw: &str, range: Range<usize>) -> Option<String> {
-        let (outer, values) = (self.outer, &self.values);
-        let lookup = |name: &str| outer(name).or_else(|| values.get(name).map(String::as_str));
+        let (outer, values, earlier) = (self.outer, &self.values, self.earlier);
+        let lookup =
+            |name: &str| outer(name).or_else(|| values.get(name).or_else(|| earlier.get(name)).map(String::as_str));
         let result = interpolate(raw, &lookup);
         // Unescaping shifts the offsets; in that case, point at the whole value.
         let exact = self.text[range.clone()] == *raw;
@@ -282,7 +298,7 @@ mod tests {
         let mut diagnostics = Diagnostics::default();
         let outside = |name: &str| (name == "OUTSIDE").then_some("outside");
         let source = crate::files::source(".env".to_owned(), Ok(text.into()), &mut diagnostics).expect("valid text");
-        let values = parse(&source, &outside, &mut diagnostics);
+        let values = parse(&source, &outside, &BTreeMap::new(), &mut diagnostics);
         let found = match diagnostics.finish(Some(())) {
             Ok((_, warnings)) => warnings,
             Err(problems) => problems.found,

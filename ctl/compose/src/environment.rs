@@ -8,7 +8,7 @@ use std::{
 };
 
 use path_clean::clean;
-use roster_model::spec::ServiceSpec;
+use roster_model::{collect::CollectBTree, spec::ServiceSpec};
 
 use super::{
     Options,
@@ -50,21 +50,19 @@ pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Environmen
 /// name is given and it is not set in rctl's environment, so it must be unset in the container too.
 pub(super) fn pairs(context: &mut Context<'_>, fields: &Fields<'_>) -> BTreeMap<String, Option<String>> {
     let own = fields.get("environment").map(|node| own(context, node)).unwrap_or_default();
-    let mut environment: BTreeMap<String, Option<String>> = BTreeMap::new();
+    let mut from_files = BTreeMap::new();
     if let Some(node) = fields.get("env_file") {
-        let files = listed(context, node, "env_file");
+        let files = without_repetitions(listed(context, node, "env_file"));
         if files.len() > MAX_ENV_FILES {
             context.error(node.span, format!("more than {MAX_ENV_FILES} env files")).help("merge some of them");
         }
         for file in files.into_iter().take(MAX_ENV_FILES) {
             let variables = context.variables(file.span);
-            let known = |name: &str| own.get(name).or_else(|| environment.get(name)).and_then(Option::as_deref);
-            let values = load(context, &file, &|name| variables.get(name).or_else(|| known(name)));
-            environment.extend(values.into_iter().map(|(name, value)| (name, Some(value))));
+            let lookup = |name: &str| variables.get(name).or_else(|| own.get(name)?.as_deref());
+            from_files.extend(load(context, &file, &lookup, &from_files));
         }
     }
-    environment.extend(own);
-    environment
+    from_files.into_iter().map(|(name, value)| (name, Some(value))).chain(own).collect_map()
 }
 
 fn own(context: &mut Context<'_>, node: &Node) -> BTreeMap<String, Option<String>> {
@@ -92,8 +90,7 @@ fn own(context: &mut Context<'_>, node: &Node) -> BTreeMap<String, Option<String
 pub(super) fn labels(context: &mut Context<'_>, node: &Node) -> BTreeMap<String, String> {
     let mut labels: BTreeMap<String, String> = BTreeMap::new();
     for file in listed(context, node, "label_file").into_iter().take(MAX_ENV_FILES) {
-        let values = load(context, &file, &|name| labels.get(name).map(String::as_str));
-        labels.extend(values);
+        labels.extend(load(context, &file, &|_| None, &labels));
     }
     labels
 }
@@ -112,15 +109,19 @@ struct EnvFile {
     span: Span,
 }
 
-/// As in Compose, a file that is listed twice keeps its first position, with its last settings.
 fn listed(context: &mut Context<'_>, node: &Node, key: &str) -> Vec<EnvFile> {
     let items = match &node.value {
         Value::Sequence(items) => items.as_slice(),
         _ => std::slice::from_ref(node),
     };
+    items.iter().filter_map(|item| one(context, item, key)).collect()
+}
+
+/// As in Compose, an env file that is listed twice keeps its first position, with its last settings.
+fn without_repetitions(listed: Vec<EnvFile>) -> Vec<EnvFile> {
     let mut files = Vec::new();
     let mut positions = BTreeMap::new();
-    for file in items.iter().filter_map(|item| one(context, item, key)) {
+    for file in listed {
         match *positions.entry(file.path.clone()).or_insert(files.len()) {
             position if position < files.len() => files[position] = file,
             _ => files.push(file),
@@ -147,8 +148,13 @@ fn one(context: &mut Context<'_>, node: &Node, key: &str) -> Option<EnvFile> {
     Some(EnvFile { path: context.host_path(path.span, text)?, required, raw, span: path.span })
 }
 
-/// Reads an env file. `lookup` has the variables that it may use, besides its own.
-fn load(context: &mut Context<'_>, file: &EnvFile, lookup: Lookup<'_>) -> BTreeMap<String, String> {
+/// Reads an env file. `lookup` has the variables that it may use, besides its own and those of `earlier` files.
+fn load(
+    context: &mut Context<'_>,
+    file: &EnvFile,
+    lookup: Lookup<'_>,
+    earlier: &BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
     let name = files::shown(&file.path);
     let bytes = match files::bytes(&file.path) {
         Ok(bytes) => bytes,
@@ -166,7 +172,7 @@ fn load(context: &mut Context<'_>, file: &EnvFile, lookup: Lookup<'_>) -> BTreeM
     };
     files::variables(name, Ok(bytes), context.diagnostics, |source, diagnostics| match file.raw {
         true => env_file::parse_raw(source, lookup, diagnostics),
-        false => env_file::parse(source, lookup, diagnostics),
+        false => env_file::parse(source, lookup, earlier, diagnostics),
     })
 }
 
@@ -211,8 +217,7 @@ pub(super) fn project_files(
 ) -> BTreeMap<String, String> {
     let mut all: BTreeMap<String, String> = BTreeMap::new();
     for path in paths {
-        let lookup = |name: &str| outer(name).or_else(|| all.get(name).map(String::as_str));
-        let parse = |source: &Source, diagnostics: &mut Diagnostics| env_file::parse(source, &lookup, diagnostics);
+        let parse = |source: &Source, diagnostics: &mut Diagnostics| env_file::parse(source, outer, &all, diagnostics);
         let values = files::variables(files::shown(path), files::bytes(path), diagnostics, parse);
         all.extend(values);
     }

@@ -144,7 +144,9 @@ pub(crate) fn generate(rng: &mut ChaCha8Rng) -> BTreeMap<String, String> {
     for directory in ["", "base/", "included/"] {
         for name in ["app.env", "other.env"] {
             let lines: Vec<String> = (0..3).map(|_| fill(choose(ENV_LINES, rng), rng)).collect();
-            add(&format!("{directory}{name}"), format!("FROM={directory}{name}\n{}\n", lines.join("\n")));
+            // In Roster, an included project's env files see its `.env`, which `docs/from-docker.md` lists.
+            let lines = lines.join("\n").replace("INCLUDED", "UNSET");
+            add(&format!("{directory}{name}"), format!("FROM={directory}{name}\n{lines}\n"));
         }
     }
     add(".env", "BOTH=file\nFILE_ONLY=file only\nEMPTY=\nDERIVED=${BOTH}-${FILE_ONLY}\n".to_owned());
