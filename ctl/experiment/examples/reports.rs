@@ -19,6 +19,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         ("categories", &categories()),
         ("rates", &rates()),
         ("stages", &stages()),
+        ("policies", &policies()),
         ("benchmark", &benchmark(&[("CPUS", &["0.05", "0.2"])], true)),
         ("series", &benchmark(&[("db", &["1", "2", "4", "8"]), ("CPUS", &["0.05", "0.2"])], false)),
         ("strong", &batch(Scaling::Strong, &["1", "2", "4", "8"], |workers| 10.0 + 90.0 / workers)),
@@ -101,4 +102,12 @@ fn rates() -> (Experiment, Vec<Run>) {
 fn stages() -> (Experiment, Vec<Run>) {
     let mut sample = Sample::new(1);
     (Experiment { limit: None, ..experiment(&[]) }, (1..=6).map(|repetition| sample.stages(repetition, &[])).collect())
+}
+
+fn policies() -> (Experiment, Vec<Run>) {
+    let policies = ["{max: 6, concurrency: 1}", "{max: 6, requests: 15}"];
+    let mut sample = Sample::new(1);
+    let runs = (1..=4).flat_map(|repetition| policies.map(|policy| sample.stages(repetition, &[policy])));
+    let runs = runs.map(|run| with_usage(run, &[("web", 0.9), ("db", 0.2)])).collect();
+    (Experiment { repetitions: 4, ..experiment(&[("web.x-autoscale", &policies)]) }, runs)
 }
