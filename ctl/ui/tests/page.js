@@ -229,7 +229,7 @@ async function nodesAndFaults() {
   await chips("h3").first().waitFor();
   // The node is Down only for seconds, so another tab watches its volume.
   const [volumes] = await Promise.all([page.waitForEvent("popup"), page.evaluate(() => void window.open("#/volumes"))]);
-  const lostVolume = volumes.locator("tr", { hasText: "files_data" }).getByText("h3 is Down");
+  const lostVolume = volumes.locator("tr", { hasText: "files_data" }).getByText("h3 is Down", { exact: true });
   await Promise.all([see("its agent stopped responding"), lostVolume.waitFor({ timeout: 90_000 })]);
   await volumes.close();
   await chips("h3").first().waitFor({ state: "detached" });
@@ -434,7 +434,9 @@ async function rights() {
   const scale = () =>
     page.evaluate(async () => {
       const { call } = await import("/api.js");
-      return call("run", { action: { kind: "scale", service: "shop/api", replicas: 9 }, base: "" }).catch((error) => error.message);
+      const action = { kind: "scale", service: "shop/api", replicas: 9 };
+      const { base } = await call("plan", action).catch(() => ({ base: "" }));
+      return call("run", { action, base }).catch((error) => error.message);
     });
   for (const [options, refusal] of [[["ui"], /read-only/], [["ui-as-viewer", "--write"], /operator/]]) {
     const address = await ask(...options);

@@ -50,14 +50,14 @@ async function pastedFiles() {
   assert.ok(await page.locator("dialog .primary").isDisabled());
   await page.keyboard.press("Escape");
 
-  await page.getByLabel("Stack").fill("wiki");
+  await page.getByLabel("Stack", { exact: true }).fill("wiki");
   await page.getByRole("checkbox").check();
   await paste(WIKI);
   await see("rctl apply -p wiki --prune", "dialog");
   await confirm();
   await row("wiki/talk", "1/1");
   await go("apply");
-  assert.deepEqual([await page.getByLabel("Stack").inputValue(), await page.getByRole("checkbox").isChecked()], ["", false]);
+  assert.deepEqual([await page.getByLabel("Stack", { exact: true }).inputValue(), await page.getByRole("checkbox").isChecked()], ["", false]);
 }
 
 async function logs() {

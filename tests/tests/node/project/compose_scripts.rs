@@ -4,6 +4,11 @@ use roster_tests::cluster::Cluster;
 
 use super::{IDLE, Project};
 
+/// Finds variables in the output of `env`.
+fn values<'a, const N: usize>(output: &'a str, names: [&str; N]) -> [&'a str; N] {
+    names.map(|name| output.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')).unwrap_or("unset"))
+}
+
 #[test]
 #[ignore = "needs root"]
 fn options_before_any_command_select_the_project_and_names_keep_their_spelling() {
@@ -28,9 +33,15 @@ fn options_before_any_command_select_the_project_and_names_keep_their_spelling()
     ok("-f lib/more.yaml up -d Admin --remove-orphans");
     ok("up -d --scale shop.test=2");
     assert_eq!(ok("ps -q").lines().count(), 3);
-    assert_eq!(ok("exec -T -e TOKEN Admin printenv ROSTER_STACK PLACE TOKEN"), "shop\nproject\nfrom-file\n");
-    assert_eq!(ok("exec shop.test.2 printenv ROSTER_TASK_NAME"), "shop-test.2\n");
-    assert_eq!(ok("run --rm --no-deps -e DRY_RUN=1 -e TOKEN Admin printenv DRY_RUN TOKEN"), "1\nfrom-file\n");
+    assert_eq!(
+        values(&ok("exec -T -e TOKEN Admin env"), ["ROSTER_STACK", "PLACE", "TOKEN"]),
+        ["shop", "project", "from-file"]
+    );
+    assert_eq!(values(&ok("exec shop.test.2 env"), ["ROSTER_TASK_NAME"]), ["shop-test.2"]);
+    assert_eq!(
+        values(&ok("run --rm --no-deps -e DRY_RUN=1 -e TOKEN Admin env"), ["DRY_RUN", "TOKEN"]),
+        ["1", "from-file"]
+    );
     ok("logs Admin");
 
     let before = ok("ps -q");
@@ -63,28 +74,29 @@ fn one_apply_delivers_the_change_of_a_base_and_down_spares_the_images_of_others(
         ),
     );
     let edit = |version: u32| project.write("Dockerfile", &format!("FROM roster-hello\nENV VERSION={version}\n"));
-    let deployed = || project.ok("exec app printenv VERSION");
+    let deployed = || values(&project.ok("exec app env"), ["VERSION"]).concat();
     for version in [1, 2] {
         edit(version);
         assert_eq!(project.rctl("plan").code, 2);
         project.ok("up");
-        assert_eq!(deployed(), format!("{version}\n"));
+        assert_eq!(deployed(), version.to_string());
         assert_eq!(project.rctl("plan").code, 0);
     }
     edit(3);
     project.ok("up --no-build");
-    assert_eq!(deployed(), "2\n");
+    assert_eq!(deployed(), "2");
     project.ok("build app plain");
     project.ok("up --no-build");
-    assert_eq!(deployed(), "3\n");
+    assert_eq!(deployed(), "3");
 
     edit(4);
     project.ok("up app");
-    assert_eq!(deployed(), "4\n");
+    assert_eq!(deployed(), "4");
 
     let other = Project::new(&cluster, &format!("name: other\nservices: {{web: {{image: roster-hello, {IDLE}}}}}"));
     other.ok("up");
-    let images = || ["shop-app", "localhost/base", "roster-hello"].map(|name| project.ok("image ls").contains(name));
+    let exists = |name| project.rctl(&format!("image inspect {name}")).code == 0;
+    let images = || ["shop-app", "localhost/base", "roster-hello"].map(exists);
     project.ok("down --rmi local");
     assert_eq!(images(), [false, true, true]);
     project.ok("down --rmi all");
