@@ -62,21 +62,23 @@ pub(crate) struct Line {
     at: String,
     replica: String,
     text: String,
-    /// The replica's next `Line` continues this one.
+    /// Empty for a remark of Roster's.
+    task: String,
+    /// The task's next `Line` continues this one.
     partial: bool,
 }
 
 impl Line {
     fn end(end: &wire::log_batch::End) -> Option<Self> {
         let line = wire::LogLine { nanos: end.nanos, line: format!("--- {}", end.text).into(), ..Default::default() };
-        Some(Self::new(end.run.as_ref()?, &line))
+        Some(Self { task: String::new(), ..Self::new(end.run.as_ref()?, &line) })
     }
 
     fn new(run: &Run, line: &wire::LogLine) -> Self {
         let mut text = String::from_utf8_lossy(&line.line[..line.line.len().min(LINE_BYTES)]).into_owned();
         text.extend((line.line.len() > LINE_BYTES).then_some('…'));
         let at = Timestamp(line.nanos / 1_000).to_string();
-        Self { nanos: line.nanos, at, replica: replica(run), text, partial: line.partial }
+        Self { nanos: line.nanos, at, replica: replica(run), text, task: run.task.clone(), partial: line.partial }
     }
 }
 

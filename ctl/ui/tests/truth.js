@@ -68,6 +68,8 @@ async function logs() {
     await page.locator(".log").getByText(other).waitFor({ state: "detached" });
     await page.locator(".log div", { hasText: text }).waitFor();
   }
+  await ask("rctl", "restart", "--detach", "wiki/talk");
+  await page.locator(".log div", { hasText: "40% loaded" }).nth(1).waitFor();
 }
 
 async function changedPlans() {

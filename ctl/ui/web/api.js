@@ -25,8 +25,8 @@ export function abortReads() {
 async function request(path, token, body) {
   const headers = { authorization: `Bearer ${token}`, "content-type": "application/json" };
   const options = body === undefined ? { headers, signal: reads.signal } : { headers, method: "POST", body: JSON.stringify(body) };
-  const response = await fetch(path, options).catch(() => {
-    throw new Error("`rctl ui` does not respond");
+  const response = await fetch(path, options).catch((error) => {
+    throw new Error(error.name === "AbortError" ? "The request got no response." : "`rctl ui` does not respond");
   });
   if (response.ok) return response;
   throw new (response.status === 401 ? SignedOut : Error)(await response.text());

@@ -47,14 +47,14 @@ class Log {
     const stream = socket("logs", this.query);
     // A new connection sends the earlier lines again.
     let isFirst = true;
-    /** The line that each replica has not finished yet. @type {Map<string, LogLine>} */
+    /** The line that each task has not finished yet. @type {Map<string, LogLine>} */
     const unfinished = new Map();
     /** Appends a part to its line, and returns whether it begins a new line instead. @param {LogLine} part */
     const beginsLine = (part) => {
-      const begun = unfinished.get(part.replica);
+      const begun = unfinished.get(part.task);
       if (begun) begun.text = (begun.text + part.text).slice(-MAX_JOINED_LENGTH);
-      if (part.partial) unfinished.set(part.replica, begun ?? part);
-      else unfinished.delete(part.replica);
+      if (part.partial) unfinished.set(part.task, begun ?? part);
+      else unfinished.delete(part.task);
       return !begun;
     };
     [this.skipped, this.endedAt, this.gaps] = [0, 0, []];
@@ -133,7 +133,7 @@ export function log(base, target, attempt, { replicas, cause, container }) {
     log.lines.length >= MAX_LINES ? `These are the last ${plural(MAX_LINES, "line")}; the download has all.` : "",
     log.skipped ? `${plural(log.skipped, "line")} came too quickly to be shown.` : "",
   ];
-  const empty = state.settledSearch ? `No line contains “${state.settledSearch}”.` : `No output${cause ? `: ${cause}` : "."}`;
+  const empty = state.settledSearch ? `No line contains “${state.settledSearch}”${log.endedAt ? "" : " so far"}.` : `No output${cause ? `: ${cause}` : "."}`;
   return html`
     ${toolbar(
       rangePicker(),

@@ -92,7 +92,7 @@ interface MetricSeries {
 interface FailureCause {
   count: number; status: number; cause: string; last_time: string; last_request: string; last_replica: string | null;
 }
-interface LogLine { at: string; replica: string; text: string; partial: boolean }
+interface LogLine { at: string; replica: string; task: string; text: string; partial: boolean }
 
 interface Volume {
   copy_reason: string | null; copied: string | null;
