@@ -27,7 +27,7 @@ pub(crate) struct Comparison<'a> {
     pub(crate) services: Vec<&'a str>,
     /// `p95 latency`, `mean latency`
     pub(crate) latency_name: String,
-    /// `p95 below 2 s`
+    /// `p95 under 2 s`
     limit: Option<String>,
 }
 
@@ -111,7 +111,7 @@ impl<'a> Comparison<'a> {
         format!("{}{result}{chance}", self.describe_misses().unwrap_or_default())
     }
 
-    /// `“2 replicas” missed p95 below 2 s in 3 of 4 runs. `, or `None` if every run met the limit.
+    /// `“2 replicas” missed the limit (p95 under 2 s), in 3 of 4 runs in total. `, or `None` if every run met the limit.
     fn describe_misses(&self) -> Option<String> {
         let count_misses = |policy: &Policy| {
             policy.runs.iter().filter(|run| run.steps.iter().any(|step| step.held == Some(false))).count()
@@ -124,7 +124,7 @@ impl<'a> Comparison<'a> {
         };
         let missed: usize = failing.iter().map(|policy| count_misses(policy)).sum();
         let runs: usize = failing.iter().map(|policy| policy.runs.len()).sum();
-        Some(format!("{names} missed {limit} in {missed} of {runs} runs. "))
+        Some(format!("{names} missed the limit ({limit}), in {missed} of {runs} runs in total. "))
     }
 }
 

@@ -83,7 +83,8 @@ fn speedup_marks(grid: &Grid, scaling: Scaling) -> Vec<Mark> {
     let Some(series) = grid.series.first() else { return Vec::new() };
     let speedups = speedups(series, scaling, grid.best());
     let position = |cell: &Speedup| Some((cell.count, cell.place.median()?.value));
-    let Some((lowest, baseline)) = speedups.first().and_then(position) else { return Vec::new() };
+    let first = speedups.first().filter(|first| offered_ceiling(first.place).is_none());
+    let Some((lowest, baseline)) = first.and_then(position) else { return Vec::new() };
     let ideal = |count: f64| match (grid.best(), scaling) {
         (Best::High, _) => (count, baseline * count / lowest),
         (Best::Low, Scaling::Strong) => (count, baseline * lowest / count),
@@ -245,7 +246,7 @@ fn explanation(grid: &Grid, fits: &[Option<Fit>], has_ideal: bool) -> String {
         _ => {}
     }
     if ceiling(grid).is_some() {
-        text.push_str(" No throughput can exceed the offered load, so counts that reach it have no efficiency.");
+        text.push_str(" The offered load is the measured one, because arrivals are random. Counts that reach it have no efficiency.");
     }
     if fits.iter().flatten().next().is_some() {
         text.push_str(" The dashed line is the Universal Scalability Law fitted to the runs");

@@ -108,5 +108,8 @@ fn the_headline_names_the_policies_that_missed_the_limit() {
     }
     let terminal = summary(&experiment, &runs);
     let headline = terminal.lines().next().unwrap();
-    assert!(headline.starts_with("“concurrency: 4” missed p") && headline.contains(" in 4 of 6 runs. "), "{headline}");
+    assert!(
+        headline.starts_with("“concurrency: 4” missed the limit (p") && headline.contains(" in 4 of 6 runs "),
+        "{headline}"
+    );
 }
