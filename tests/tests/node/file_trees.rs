@@ -40,7 +40,7 @@ const EXPECTED: &[(&str, &[Loss])] = &[
     ("volume export, volume import", &[]),
     ("tmpfs copy-up", &[]),
     ("COPY", &[HardLinks, Holes, Attributes, Capabilities, Pipes, Owners]),
-    ("COPY --from", &[Pipes]),
+    ("COPY --from", &[]),
     ("ADD of an archive", &[Attributes, Capabilities]),
     ("sent files", &[HardLinks, Holes, Attributes, Capabilities, Pipes, Times]),
 ];
