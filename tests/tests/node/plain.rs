@@ -81,7 +81,7 @@ fn tutorials_work_as_typed() {
         ("rctl info; rctl images; rctl volume create v; rctl network ls", 0, "busybox:latest"),
         ("printf 'FROM busybox\\nCMD echo built' > Dockerfile; rctl build -t app .; rctl run --rm app", 0, "built\n"),
         ("rctl volume rm data v", 0, "removed data"),
-        ("rctl compose down", 1, "rctl down"),
+        ("rctl compose down", 1, "name one with -f"),
         ("rctl -H=host:2375 ps", 1, "--endpoint"),
         ("rctl swarm init", 1, "rctl cluster init"),
     ];
