@@ -52,7 +52,7 @@ pub(super) fn pairs(context: &mut Context<'_>, fields: &Fields<'_>) -> BTreeMap<
     let own = fields.get("environment").map(|node| own(context, node)).unwrap_or_default();
     let mut from_files = BTreeMap::new();
     if let Some(node) = fields.get("env_file") {
-        let files = without_repetitions(listed(context, node, "env_file"));
+        let files = listed(context, node, "env_file");
         if files.len() > MAX_ENV_FILES {
             context.error(node.span, format!("more than {MAX_ENV_FILES} env files")).help("merge some of them");
         }
@@ -90,7 +90,8 @@ fn own(context: &mut Context<'_>, node: &Node) -> BTreeMap<String, Option<String
 pub(super) fn labels(context: &mut Context<'_>, node: &Node) -> BTreeMap<String, String> {
     let mut labels: BTreeMap<String, String> = BTreeMap::new();
     for file in listed(context, node, "label_file").into_iter().take(MAX_ENV_FILES) {
-        labels.extend(load(context, &file, &|_| None, &labels));
+        let values = load(context, &file, &|name| labels.get(name).map(String::as_str), &BTreeMap::new());
+        labels.extend(values);
     }
     labels
 }
@@ -109,19 +110,15 @@ struct EnvFile {
     span: Span,
 }
 
+/// As in Compose, a file that is listed twice keeps its first position, with its last settings.
 fn listed(context: &mut Context<'_>, node: &Node, key: &str) -> Vec<EnvFile> {
     let items = match &node.value {
         Value::Sequence(items) => items.as_slice(),
         _ => std::slice::from_ref(node),
     };
-    items.iter().filter_map(|item| one(context, item, key)).collect()
-}
-
-/// As in Compose, an env file that is listed twice keeps its first position, with its last settings.
-fn without_repetitions(listed: Vec<EnvFile>) -> Vec<EnvFile> {
     let mut files = Vec::new();
     let mut positions = BTreeMap::new();
-    for file in listed {
+    for file in items.iter().filter_map(|item| one(context, item, key)) {
         match *positions.entry(file.path.clone()).or_insert(files.len()) {
             position if position < files.len() => files[position] = file,
             _ => files.push(file),
