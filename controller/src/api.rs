@@ -4,45 +4,29 @@
 //! bounded, ends when the controller stops, and returns an error when it cannot continue. Not here: authorisation,
 //! which the listener does, and scheduling decisions.
 
-mod builds;
 mod certificates;
-pub(crate) mod checks;
-pub(crate) mod cluster;
 mod containers;
 mod diagnostics;
-mod due_snapshots;
-pub(crate) mod enroll;
 mod events;
 mod faults;
 mod files;
-pub mod filter;
-mod history;
-pub(crate) mod images;
 mod incidents;
 mod inspection;
 mod internal_ports;
 mod inventory;
 mod kept;
-mod library;
 pub(crate) mod live;
 mod logs;
-mod member_problems;
 mod networks;
-mod node_history;
 mod node_removal;
 mod owners;
-mod pages;
 mod partial_stack;
 mod placement;
 pub(crate) mod plain;
 mod plans;
 mod put_service;
-mod redaction;
-mod refusals;
 mod rollouts;
 mod stored_form;
-pub mod validate;
-mod volumes;
 mod watch;
 
 use std::{future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
@@ -67,21 +51,19 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::Instrument;
 
-use self::{
-    filter::Selection,
-    images::resolve::{KnownImages, local_pins},
-    pages::Pages,
-    redaction::Redaction,
-};
 use crate::{
-    auth::access_of,
     cluster::{Cluster, Requester},
-    dispatch::{RouteAcks, broker::Broker},
-    forward::requester,
+    images::resolve::{KnownImages, local_pins},
     leader::incidents::Incidents,
+    nodes::{broker::Broker, route_acks::RouteAcks},
     peers::Peers,
-    status::{invalid_id, malformed, not_read, retry_safe},
-    vault::Vault,
+    requests::{filter::Selection, redaction::Redaction},
+    rpc::{
+        forward::requester,
+        pages::Pages,
+        status::{invalid_id, malformed, not_read, retry_safe},
+    },
+    security::{auth::access_of, vault::Vault},
 };
 
 /// Messages buffered per stream until the caller reads them.
@@ -104,9 +86,9 @@ pub struct Api {
     pub(crate) route_acks: Arc<RouteAcks>,
     pub(crate) incidents: Arc<Incidents>,
     pub(crate) metric_history: Arc<crate::leader::metric_history::MetricHistory>,
-    pub(crate) volume_moves: Arc<crate::leader::volume_moves::VolumeMoves>,
-    pub(crate) restores: Arc<crate::leader::restores::Restores>,
-    pub(crate) snapshots: Arc<crate::leader::snapshots::Snapshots>,
+    pub(crate) volume_moves: Arc<crate::volumes::volume_moves::VolumeMoves>,
+    pub(crate) restores: Arc<crate::volumes::restores::Restores>,
+    pub(crate) snapshots: Arc<crate::volumes::snapshots::Snapshots>,
     /// Held by the watch that is building a message.
     pub(crate) watch_lock: Arc<Mutex<()>>,
     pub(crate) shutdown: CancellationToken,
@@ -363,7 +345,7 @@ impl Control for Api {
         let availability = request.availability().try_into().map_err(malformed)?;
         let node = NodeId::new(request.node).map_err(invalid_id)?;
         if availability == roster_model::node::Availability::Drain {
-            crate::leader::written_volumes::refresh_before_drain(&self.cluster, &self.broker, &node).await;
+            crate::volumes::written_volumes::refresh_before_drain(&self.cluster, &self.broker, &node).await;
         }
         self.change(requester, Command::SetAvailability { node, availability }).await
     }
@@ -516,7 +498,7 @@ impl Api {
             )
         };
         let (data, (image_architectures, image_declarations)) =
-            tokio::join!(crate::survey::of_stack(&self.broker, state, stack), inspect_images);
+            tokio::join!(crate::volumes::survey::of_stack(&self.broker, state, stack), inspect_images);
         DataInventory {
             image_architectures,
             image_declarations,

@@ -2,6 +2,11 @@
 //!
 //! This is the only place where commands are timestamped, so that applying a command never reads a clock.
 
+pub mod clocks;
+pub(crate) mod divergence;
+pub mod metrics;
+pub mod refusals;
+
 use std::{
     sync::Arc,
     time::{Instant, SystemTime},
@@ -20,7 +25,7 @@ use roster_model::{
 };
 use tokio::sync::watch;
 
-use crate::{clocks::Clocks, metrics::Metrics, refusals::Refusals};
+use crate::cluster::{clocks::Clocks, metrics::Metrics, refusals::Refusals};
 
 /// Clones share everything.
 #[derive(Clone, Debug)]
@@ -122,7 +127,7 @@ impl Cluster {
 
     /// The explanation and the remedy if `peer`, which may be this controller, has a different history.
     pub fn history_problem(&self, peer: PeerId) -> Option<String> {
-        crate::divergence::problem(&self.store, peer)
+        crate::cluster::divergence::problem(&self.store, peer)
     }
 
     pub async fn change_members(&self, changes: Vec<MemberChange>) -> Result<(), MembersError> {

@@ -5,9 +5,8 @@
 //!
 //! Guarantees: a session's statuses apply only to the node named in its Hello; statuses are acknowledged in order and
 //! only once they are durable; the assignment set is sent in full first, then as a chain of diffs. Not here: deciding
-//! whether a node is alive ([`crate::leader::liveness`]) and what it should run ([`roster_controller_planner`]).
+//! whether a node is alive ([`crate::nodes::liveness`]) and what it should run ([`roster_controller_planner`]).
 
-pub mod broker;
 mod duplicate;
 mod files;
 pub(crate) mod images;
@@ -20,9 +19,7 @@ mod proposals;
 mod releases;
 mod remote;
 mod revocations;
-mod route_acks;
 mod session;
-mod sessions;
 mod shutdown;
 #[cfg(test)]
 mod tests;
@@ -39,24 +36,26 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-pub use self::sessions::Sessions;
-use self::{
-    broker::{Broker, Part, Piece, Reply},
-    session::SessionTask,
-};
+use self::session::SessionTask;
 pub(crate) use self::{
     images::{SearchLocks, direct::addresses as peer_addresses},
     leader::Rounds,
     lost_changes::InitialGenerations,
     proposals::Proposals,
     remote::Overviews,
-    route_acks::RouteAcks,
 };
+pub(crate) use crate::nodes::route_acks::RouteAcks;
+pub use crate::nodes::sessions::Sessions;
 use crate::{
     cluster::Cluster,
-    forward::Origin,
-    leader::{incidents::Incidents, liveness::Liveness, usage::UsageStore},
-    vault::Vault,
+    leader::incidents::Incidents,
+    nodes::{
+        broker::{Broker, Part, Piece, Reply},
+        liveness::Liveness,
+        usage::UsageStore,
+    },
+    rpc::forward::Origin,
+    security::vault::Vault,
 };
 
 /// Messages buffered until the agent reads them: diffs, acknowledgements, requests.

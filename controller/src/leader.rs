@@ -5,27 +5,13 @@
 //! all. Nothing runs when idle. Not here: the decisions, which are in [`roster_controller_planner`].
 
 pub mod autoscale;
-pub(crate) mod backups;
 pub(crate) mod certificates;
 mod clock_steps;
 pub mod containers;
-pub mod data;
 pub mod faults;
-pub mod found_copies;
-pub mod images;
 pub mod incidents;
-pub mod liveness;
-pub mod membership;
 pub mod metric_history;
-pub mod node_load;
 mod preparations;
-pub mod restores;
-pub mod snapshots;
-pub mod usage;
-pub mod volume_copies;
-pub mod volume_moves;
-mod volume_transfer;
-pub mod written_volumes;
 
 use std::{
     collections::BTreeSet,
@@ -44,9 +30,8 @@ use roster_util::{error::chain, task::blocking};
 use tokio::sync::watch;
 
 use crate::{
-    cluster::{ChangeError, Cluster},
-    dispatch::broker::Broker,
-    metrics::Metrics,
+    cluster::{ChangeError, Cluster, metrics::Metrics},
+    nodes::broker::Broker,
 };
 
 /// Backoff after a failed pass: the initial and the maximum delay.

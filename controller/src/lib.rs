@@ -19,36 +19,19 @@
 //! the caller asks for a stale one. No log entry or snapshot contains the plaintext of a secret.
 
 pub mod api;
-mod auth;
-mod certificate_bundle;
-pub mod clocks;
 pub mod cluster;
-pub mod config;
-mod data_dir;
-mod discovery;
 pub mod dispatch;
-mod divergence;
-mod errors;
-mod examine;
-pub mod forward;
-mod identity;
+pub mod host;
+mod images;
 pub mod leader;
-pub mod listen;
-mod local;
-pub mod metrics;
-mod old_agents;
-mod own_address;
+mod membership;
+mod nodes;
 pub mod peers;
-pub mod refusals;
-mod renewal;
-mod scrape;
-pub mod serve;
-mod stack_data;
-pub mod status;
-mod survey;
-pub mod telemetry;
-mod trace;
-mod vault;
+mod requests;
+pub mod rpc;
+mod security;
+pub mod server;
+mod volumes;
 
 use std::{os::unix::fs::DirBuilderExt, sync::Arc, time::Duration};
 
@@ -60,28 +43,40 @@ use roster_util::task::blocking;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+pub use self::host::{data_dir::Step, listen::Listeners};
 use self::{
-    api::{Api, checks::ChecksApi, cluster::ClusterApi, enroll::EnrollApi},
-    auth::{AuthLayer, Connections},
-    cluster::Cluster,
-    config::Config,
-    data_dir::{ClusterRole, DataDirectory},
-    discovery::Discovery,
-    dispatch::{Dispatcher, Rounds, RouteAcks, Sessions, broker::Broker},
-    forward::Forward,
-    identity::OwnIdentity,
-    leader::{
-        Reconciler, autoscale::Autoscaler, faults::Faults, images::Images, incidents::Incidents, liveness::Liveness,
-        membership::Membership, metric_history::MetricHistory, node_load::NodeLoad, usage::UsageStore,
+    api::Api,
+    cluster::{Cluster, metrics::Metrics},
+    dispatch::{Dispatcher, Rounds},
+    host::{
+        config::Config,
+        data_dir::{ClusterRole, DataDirectory},
+        key::KeyFiles,
+        listen::ListenError,
     },
-    listen::ListenError,
-    local::{Local, LocalRole, RestartSignal},
-    metrics::Metrics,
+    images::maintenance::Images,
+    leader::{Reconciler, autoscale::Autoscaler, faults::Faults, incidents::Incidents, metric_history::MetricHistory},
+    membership::{
+        api::ClusterApi,
+        checks::ChecksApi,
+        discovery::Discovery,
+        enroll::EnrollApi,
+        local::{Local, LocalRole, RestartSignal},
+        reconcile::Membership,
+    },
+    nodes::{
+        broker::Broker, liveness::Liveness, node_load::NodeLoad, route_acks::RouteAcks, sessions::Sessions,
+        usage::UsageStore,
+    },
     peers::{LocalPeer, Peers},
-    serve::{Apis, Middleware, ServeError, Services},
-    vault::{Vault, key::KeyFiles},
+    rpc::forward::Forward,
+    security::{
+        auth::{AuthLayer, Connections},
+        identity::OwnIdentity,
+        vault::Vault,
+    },
+    server::serve::{Apis, Middleware, ServeError, Services},
 };
-pub use self::{data_dir::Step, listen::Listeners};
 
 /// Grace period for calls in progress once the controller is told to stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);

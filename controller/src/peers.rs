@@ -48,7 +48,7 @@ pub(crate) use self::incoming::IncomingError;
 
 use self::{address_book::AddressBook, incoming::Incoming, link::Link};
 pub use self::{address_book::Announced, service::RaftService};
-use crate::{forward, vault::key::KeyFiles};
+use crate::{host::key::KeyFiles, rpc::forward};
 
 /// This controller, as it announces itself to its peers.
 #[derive(Clone, Debug)]
@@ -253,7 +253,7 @@ impl forward::Peers for Peers {
     }
 
     fn history_problem(&self) -> Option<String> {
-        crate::divergence::problem(self.0.store.get()?, self.0.me.id)
+        crate::cluster::divergence::problem(self.0.store.get()?, self.0.me.id)
     }
 
     fn is_removed(&self) -> bool {

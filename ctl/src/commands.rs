@@ -31,7 +31,8 @@ use self::{
 };
 use crate::{
     cli::{Cli, Command, Config},
-    complete, targets,
+    complete,
+    project::targets,
 };
 
 pub async fn run(mut cli: Cli) -> Result<Outcome, Error> {

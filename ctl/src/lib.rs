@@ -15,34 +15,14 @@
 //! Guarantees: released commands, flags and JSON fields stay available; tests compare them with `tests/released`.
 //! Deliberately absent: any decision about the cluster, which belongs to the controller.
 
-mod backup_items;
-pub mod build;
 pub mod cli;
 pub mod commands;
 pub mod complete;
-mod confirmation;
+mod console;
+mod containers;
 mod converge;
-mod distribution;
-mod downloads;
-mod environment;
-mod failures;
-mod fault_warnings;
-mod image_transfer;
-mod interrupt;
-mod listing;
-mod live;
-pub mod local_daemons;
-mod missing_secrets;
-mod node_problems;
-mod output_file;
-mod ownership;
-mod plain;
-mod registry;
+pub mod images;
+pub mod nodes;
+mod project;
 pub mod render;
-mod restore_progress;
-mod service_builds;
-mod sources;
-mod targets;
-mod volume_move;
-mod volume_removal;
-mod volume_revert;
+mod volumes;

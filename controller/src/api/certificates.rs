@@ -6,7 +6,7 @@ use roster_controller_core::state::ClusterState;
 use roster_model::spec::{Content, FileId, FileSource, StackSpec};
 use tonic::Status;
 
-use crate::{certificate_bundle, vault::Vault};
+use crate::security::{certificate_bundle, vault::Vault};
 
 /// Checks the secrets of the stack's routes, as they will be after an apply.
 pub(super) async fn check_stack(vault: &Vault, state: &ClusterState, stack: &StackSpec) -> Result<(), Status> {

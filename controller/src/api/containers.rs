@@ -24,11 +24,16 @@ use roster_model::{
 use roster_proto::wire::{self, containers_server::Containers};
 use tonic::{Request, Response, Status};
 
-use super::{
-    Api, Reply, ReplyStream, filter::Selection, images::share::Shared, kept, plain, read, redaction::Redaction,
-    refusals,
+use super::{Api, kept, plain};
+use crate::{
+    cluster::Requester,
+    images::share::Shared,
+    requests::{filter::Selection, redaction::Redaction, refusals},
+    rpc::{
+        forward::requester,
+        reply::{Reply, ReplyStream, read},
+    },
 };
-use crate::{cluster::Requester, forward::requester};
 
 #[tonic::async_trait]
 impl Containers for Api {

@@ -13,7 +13,7 @@ use roster_model::{
 use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
 
 use super::containers::targets;
-use crate::dispatch::broker::Broker;
+use crate::nodes::broker::Broker;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum responses of one node.

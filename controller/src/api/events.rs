@@ -17,8 +17,14 @@ use roster_util::task::blocking;
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Status};
 
-use super::{Api, Reply, ReplyStream, filter::Selection, is_stale, read};
-use crate::status::retry_safe;
+use super::Api;
+use crate::{
+    requests::filter::Selection,
+    rpc::{
+        reply::{Reply, ReplyStream, is_stale, read},
+        status::retry_safe,
+    },
+};
 
 pub(super) async fn asked(api: &Api, request: Request<wire::EventsRequest>) -> Reply<ReplyStream<wire::Event>> {
     let stale = is_stale(&request)?;
@@ -148,7 +154,7 @@ async fn summarise(
         Ok::<_, Status>(summary.into_events())
     })
     .await?;
-    super::pages::send(events, replies).await
+    crate::rpc::pages::send(events, replies).await
 }
 
 /// Counts the events of each version.

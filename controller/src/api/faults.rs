@@ -26,12 +26,15 @@ use roster_proto::{
 use sha2::{Digest, Sha256};
 use tonic::{Request, Response, Status};
 
-use super::{Api, Reply, containers::targets, read};
+use super::{Api, containers::targets};
 use crate::{
-    dispatch::broker::{Broker, NodeRequestError},
-    forward::requester,
     leader::faults::FAULT_ORDER_TIMEOUT,
-    status::{invalid_id, malformed, refused},
+    nodes::broker::{Broker, NodeRequestError},
+    rpc::{
+        forward::requester,
+        reply::{Reply, read},
+        status::{invalid_id, malformed, refused},
+    },
 };
 
 /// Delay before a fault starts, because it may cut the path of its own response.

@@ -8,9 +8,10 @@ use roster_proto::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Api, Reply, certificates, read};
-use crate::{
+use super::{Api, certificates};
+use crate::rpc::{
     forward::requester,
+    reply::{Reply, read},
     status::{invalid_id, malformed},
 };
 

@@ -4,7 +4,7 @@ use roster_controller_core::state::{ClusterState, INCIDENTS_KEPT};
 use roster_model::{incident::Incident, time::Timestamp};
 use roster_proto::wire;
 
-use super::filter::Selection;
+use crate::requests::filter::Selection;
 
 pub(super) fn listed(
     state: &ClusterState,

@@ -10,7 +10,8 @@ use roster_model::{
     spec::StackSpec,
 };
 
-use super::{Api, images::declarations, volumes};
+use super::Api;
+use crate::{images::declarations, volumes::api as volumes};
 
 pub(super) async fn inspect(api: &Api, state: &ClusterState, stack: &StackSpec) -> Inspection {
     let mut images: BTreeSet<&String> = BTreeSet::new();

@@ -1,8 +1,6 @@
 //! Streams the services, tasks, nodes and networks, and then their changes. The cost of an update depends on what has
 //! changed, not on the size of the cluster.
 
-pub(super) mod discover;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -24,17 +22,17 @@ use roster_proto::wire::{self, inventory_change::Change, inventory_server::Inven
 use tokio::{sync::mpsc, time::MissedTickBehavior};
 use tonic::{Request, Response, Status};
 
-use super::{
-    Api, Reply, ReplyStream, history,
-    pages::{self, Pages},
-    read,
-    redaction::Redaction,
-};
+use super::Api;
 use crate::{
-    auth::access_of,
     cluster::Cluster,
-    forward::Origin,
-    status::{invalid_id, not_read, retry_safe},
+    requests::{history, redaction::Redaction},
+    rpc::{
+        forward::Origin,
+        pages::{self, Pages},
+        reply::{Reply, ReplyStream, read},
+        status::{invalid_id, not_read, retry_safe},
+    },
+    security::auth::access_of,
 };
 
 /// How often a stream confirms that its controller is not cut off from the leader.

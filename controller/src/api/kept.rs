@@ -7,8 +7,7 @@ use roster_model::task::Task;
 use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
 use tonic::Status;
 
-use super::filter::Selection;
-use crate::dispatch::broker::Broker;
+use crate::{nodes::broker::Broker, requests::filter::Selection};
 
 /// Maximum names listed in an error.
 const LISTED: usize = 4;

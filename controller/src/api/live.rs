@@ -23,10 +23,13 @@ use tonic::{Request, Status, Streaming};
 
 use self::target::Found;
 pub(crate) use self::target::TargetError;
-use super::{Api, Reply, ReplyStream, kept};
+use super::{Api, kept};
 use crate::{
-    dispatch::broker::{Answer, Part, Upload},
-    forward::Origin,
+    nodes::broker::{Answer, Part, Upload},
+    rpc::{
+        forward::Origin,
+        reply::{Reply, ReplyStream},
+    },
 };
 
 /// Timeout for the caller's first message, which says what to do.

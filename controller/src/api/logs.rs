@@ -33,11 +33,13 @@ use self::{
     output::{Output, Replies},
     source::{Position, Read},
 };
-use super::node_history;
 use crate::{
     cluster::Cluster,
-    dispatch::broker::{AskErrors, Broker, NodeRequestError},
-    status::invalid_id,
+    nodes::{
+        broker::{AskErrors, Broker, NodeRequestError},
+        node_history,
+    },
+    rpc::status::invalid_id,
 };
 
 pub(super) struct Logs {

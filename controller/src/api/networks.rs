@@ -5,14 +5,15 @@ use roster_model::{id::NetworkName, spec::NetworkSpec};
 use roster_proto::wire::{self, networks_server::Networks};
 use tonic::{Request, Response, Status};
 
-use super::{
-    Api, Reply, ReplyStream,
-    pages::{self, Pages},
-    read, validate,
-};
+use super::Api;
 use crate::{
-    forward::requester,
-    status::{invalid_id, malformed},
+    requests::validate,
+    rpc::{
+        forward::requester,
+        pages::{self, Pages},
+        reply::{Reply, ReplyStream, read},
+        status::{invalid_id, malformed},
+    },
 };
 
 #[tonic::async_trait]

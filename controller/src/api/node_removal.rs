@@ -18,7 +18,7 @@ use roster_model::{
 use tonic::Status;
 
 use super::Api;
-use crate::{cluster::Requester, leader::images, survey};
+use crate::{cluster::Requester, images::maintenance as images, volumes::survey};
 
 /// How many volumes or images a refusal names.
 const MAX_NAMED: usize = 5;

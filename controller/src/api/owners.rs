@@ -12,7 +12,8 @@ use roster_proto::wire::{self, foreign_object::Kind};
 use roster_tls::Role;
 use tonic::Status;
 
-use super::{filter::Selection, plain};
+use super::plain;
+use crate::requests::filter::Selection;
 
 /// The longest path on Linux.
 const MAX_PROJECT: usize = 4096;

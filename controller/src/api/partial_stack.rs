@@ -10,7 +10,7 @@ use roster_model::{
 };
 use tonic::Status;
 
-use super::history;
+use crate::requests::history;
 
 /// Reduces the stack to the named services and what they use. No name means all.
 pub(super) fn select(mut stack: StackSpec, names: &[String], prune: bool) -> Result<StackSpec, Status> {

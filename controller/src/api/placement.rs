@@ -22,9 +22,10 @@ use roster_util::task::blocking;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
-use super::{Api, Reply, checked_stack, containers::targets, read};
-use crate::{
+use super::{Api, checked_stack, containers::targets};
+use crate::rpc::{
     forward::requester,
+    reply::{Reply, read},
     status::{invalid_id, refused, retry_safe},
 };
 

@@ -30,19 +30,16 @@ use roster_proto::{
 use sha2::{Digest, Sha256};
 use tonic::{Code, Status, metadata::MetadataValue};
 
-use super::{
-    Api,
-    containers::targets,
-    filter::{Selection, resolve_node},
-    images::{architectures, share},
-    validate::{image_reference_allowed, validated},
-};
+use super::{Api, containers::targets};
 use crate::{
-    dispatch::{
-        broker::Broker,
-        images::{inspect, variants_for},
+    dispatch::images::{inspect, variants_for},
+    images::{architectures, share},
+    nodes::broker::Broker,
+    requests::{
+        filter::{Selection, resolve_node},
+        validate::{image_reference_allowed, validated},
     },
-    status::{invalid_id, malformed},
+    rpc::status::{invalid_id, malformed},
 };
 
 /// Maximum size of `CreateContainerRequest.request`, which every snapshot contains.

@@ -22,8 +22,12 @@ use roster_proto::wire::{self, preview_request::Change};
 use roster_util::task::blocking;
 use tonic::Status;
 
-use super::{Api, due_snapshots, filter::Selection, redaction::Redaction, refusals::refused_for, rollouts, validate};
-use crate::status::{invalid_id, malformed, refused};
+use super::{Api, rollouts};
+use crate::{
+    requests::{filter::Selection, redaction::Redaction, refusals::refused_for, validate},
+    rpc::status::{invalid_id, malformed, refused},
+    volumes::due_snapshots,
+};
 
 impl Api {
     /// Runs on a blocking thread: planning a large stack takes many rounds.

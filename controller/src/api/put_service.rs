@@ -9,10 +9,14 @@ use roster_model::{
 use roster_proto::wire;
 use tonic::{Request, Response, Status};
 
-use super::{Api, Reply, certificates, history, partial_stack::whole_stack, plain, stored_form, validate::validated};
+use super::{Api, certificates, partial_stack::whole_stack, plain, stored_form};
 use crate::{
-    forward::requester,
-    status::{invalid_id, malformed},
+    requests::{history, validate::validated},
+    rpc::{
+        forward::requester,
+        reply::Reply,
+        status::{invalid_id, malformed},
+    },
 };
 
 pub(super) async fn put(api: &Api, request: Request<wire::PutServiceRequest>) -> Reply<wire::ChangeResponse> {

@@ -10,8 +10,12 @@ use roster_model::{collect::CollectBTree, id::ServiceId};
 use roster_proto::wire::{self, change_rollout_request::Action};
 use tonic::{Request, Response, Status};
 
-use super::{Api, Reply, filter::Selection, images::resolve::refuse_missing};
-use crate::forward::requester;
+use super::Api;
+use crate::{
+    images::resolve::refuse_missing,
+    requests::filter::Selection,
+    rpc::{forward::requester, reply::Reply},
+};
 
 pub(super) async fn change_rollout(
     api: &Api,

@@ -9,7 +9,7 @@ use roster_model::{
 };
 use tonic::Status;
 
-use super::history::without_revisions;
+use crate::requests::history::without_revisions;
 
 /// The stack as it is to be stored.
 pub(super) fn of_stack(state: &ClusterState, mut stack: StackSpec) -> StackSpec {

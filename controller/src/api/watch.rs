@@ -9,12 +9,14 @@ use roster_proto::wire;
 use tokio::sync::{Mutex, mpsc};
 use tonic::Status;
 
-use super::{
-    filter::Selection,
-    pages::{self, Pages},
-    redaction::Redaction,
+use crate::{
+    cluster::Cluster,
+    requests::{filter::Selection, redaction::Redaction},
+    rpc::{
+        pages::{self, Pages},
+        status::retry_safe,
+    },
 };
-use crate::{cluster::Cluster, status::retry_safe};
 
 /// Minimum interval between messages to one caller: no user reads faster, and a busy cluster changes thousands of times
 /// per second. The first change after an idle period is sent immediately.

@@ -8,10 +8,8 @@ use std::time::Duration;
 use roster_proto::wire::{self, controller_message::Message};
 use tonic::Status;
 
-use super::{
-    Dispatcher,
-    sessions::{Hello, Session, send},
-};
+use super::Dispatcher;
+use crate::nodes::sessions::{Hello, Session, send};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -13,7 +13,7 @@ use roster_proto::wire;
 use tonic::Status;
 
 use super::{Dispatcher, session::check_origin};
-use crate::{forward::Origin, status::invalid_id};
+use crate::rpc::{forward::Origin, status::invalid_id};
 
 pub(super) type Contents = Pin<Box<dyn Stream<Item = Result<wire::FileContent, Status>> + Send>>;
 

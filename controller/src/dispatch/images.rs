@@ -32,12 +32,11 @@ use tonic::Status;
 use tracing::Instrument;
 
 use self::sources::Sources;
-use super::{
-    Dispatcher,
-    broker::{Answer, Broker, Part},
-    session::check_origin,
+use super::{Dispatcher, session::check_origin};
+use crate::{
+    nodes::broker::{Answer, Broker, Part},
+    rpc::{forward::Origin, status::invalid_id},
 };
-use crate::{forward::Origin, status::invalid_id};
 
 /// Chunks buffered between the sending and the receiving node.
 const PIECES: usize = 4;

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tonic::{Status, metadata::AsciiMetadataValue};
 
 use super::Dispatcher;
-use crate::status::retry_safe;
+use crate::rpc::status::retry_safe;
 
 /// How long an agent's session waits for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);

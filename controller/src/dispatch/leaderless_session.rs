@@ -12,12 +12,11 @@ use std::time::Duration;
 use roster_proto::wire::{self, agent_message, controller_message::Message};
 use tonic::Status;
 
-use super::{
-    Dispatcher,
-    session::SessionTask,
-    sessions::{Hello, Session, send},
+use super::{Dispatcher, session::SessionTask};
+use crate::{
+    nodes::sessions::{Hello, Session, send},
+    rpc::status::retry_safe,
 };
-use crate::status::retry_safe;
 
 /// Interval for checking whether there are still requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

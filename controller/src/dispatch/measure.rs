@@ -10,10 +10,8 @@ use roster_model::{
 use roster_proto::wire;
 use tonic::Status;
 
-use super::{
-    Dispatcher,
-    sessions::{Session, send},
-};
+use super::Dispatcher;
+use crate::nodes::sessions::{Session, send};
 
 /// Sends the list immediately, and again whenever it changes.
 pub(super) async fn tell(dispatcher: &Dispatcher, session: &Session) -> Result<(), Status> {

@@ -9,8 +9,8 @@ use roster_controller_core::state::{
 use roster_model::id::NodeId;
 use roster_proto::wire::{self, request::Request};
 
-use super::{Dispatcher, broker::NodeRequestError};
-use crate::cluster::ChangeError;
+use super::Dispatcher;
+use crate::{cluster::ChangeError, nodes::broker::NodeRequestError};
 
 /// Timeout for a node to move one tag. Its assignments wait meanwhile.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -4,8 +4,11 @@ use roster_model::{id::NodeId, release::Release};
 use roster_proto::AGENT_PROTOCOL;
 use tonic::Status;
 
-use super::{Dispatcher, sessions::Hello};
-use crate::{cluster::ChangeError, old_agents};
+use super::Dispatcher;
+use crate::{
+    cluster::ChangeError,
+    nodes::{old_agents, sessions::Hello},
+};
 
 impl Dispatcher {
     /// Fails if the agent is incompatible, and records that for `rctl node ls`.

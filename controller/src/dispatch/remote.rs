@@ -36,10 +36,8 @@ use tonic::Status;
 
 pub(super) use self::batching::RouteBatching;
 use self::replacements::Interruptions;
-use super::{
-    Dispatcher,
-    sessions::{Session, send},
-};
+use super::Dispatcher;
+use crate::nodes::sessions::{Session, send};
 
 /// The cluster-wide view from which each node's updates are derived.
 #[derive(Clone, Debug, Default)]

@@ -26,9 +26,15 @@ use super::{
     Dispatcher, FIRST_MESSAGE_TIMEOUT, duplicate, measure,
     remote::{self, RouteBatching},
     revocations,
-    sessions::{Hello, OpenSession, Outbound, Session, send},
 };
-use crate::{auth::is_root_here, forward::Origin, old_agents, status::malformed};
+use crate::{
+    nodes::{
+        old_agents,
+        sessions::{Hello, OpenSession, Outbound, Session, send},
+    },
+    rpc::{forward::Origin, status::malformed},
+    security::auth::is_root_here,
+};
 
 /// Status batches that were read but not yet proposed. An agent that sends more is blocked.
 const BATCH_QUEUE: usize = 64;

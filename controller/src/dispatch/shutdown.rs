@@ -15,9 +15,11 @@ use super::{
     session::{check_origin, micros},
 };
 use crate::{
-    forward::Origin,
-    leader::written_volumes::MAX_CHANGES_PER_COMMAND,
-    status::{invalid_id, retry_safe},
+    rpc::{
+        forward::Origin,
+        status::{invalid_id, retry_safe},
+    },
+    volumes::written_volumes::MAX_CHANGES_PER_COMMAND,
 };
 
 pub(super) async fn record(

@@ -22,13 +22,14 @@ use roster_util::error::chain;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use self::load::{Measurement, Proxied, Sampler};
-use super::{
-    Stopped,
-    metric_history::{MetricHistory, Reading},
-    usage::UsageStore,
-    whenever_leading,
+use super::metric_history::{MetricHistory, Reading};
+use crate::{
+    cluster::{
+        Cluster,
+        leadership::{Stopped, whenever_leading},
+    },
+    nodes::usage::UsageStore,
 };
-use crate::cluster::Cluster;
 
 /// Consecutive samples that must agree before users are told that a load cannot be measured, or can be again.
 const STABLE_SAMPLES: u32 = 5;

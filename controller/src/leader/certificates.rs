@@ -17,12 +17,16 @@ use roster_model::{spec::FileId, time::Timestamp};
 use roster_util::error::chain;
 
 use self::acme::Acme;
-use super::{Stopped, whenever_leading};
 use crate::{
-    certificate_bundle,
-    cluster::Cluster,
-    dispatch::RouteAcks,
-    vault::{Vault, VaultError},
+    cluster::{
+        Cluster,
+        leadership::{Stopped, whenever_leading},
+    },
+    nodes::route_acks::RouteAcks,
+    security::{
+        certificate_bundle,
+        vault::{Vault, VaultError},
+    },
 };
 
 /// A class that deploys at once must not exceed the CA's limit on requests.

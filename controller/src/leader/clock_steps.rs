@@ -7,10 +7,10 @@ use roster_controller_core::state::{
 use roster_model::id::Version;
 use roster_util::error::chain;
 
-use super::{Stopped, whenever_leading};
-use crate::{
+use crate::cluster::{
+    ChangeError, Cluster,
     clocks::{Reading, STEP_CHECK_INTERVAL},
-    cluster::{ChangeError, Cluster},
+    leadership::{Stopped, whenever_leading},
 };
 
 /// Runs whenever this controller is the leader, until the store stops.

@@ -21,8 +21,14 @@ use roster_proto::wire::{self, container_request::Request};
 use roster_util::error::chain;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Stopped, whenever_leading};
-use crate::{api::plain, cluster::Cluster, dispatch::broker::Broker};
+use crate::{
+    api::plain,
+    cluster::{
+        Cluster,
+        leadership::{Stopped, whenever_leading},
+    },
+    nodes::broker::Broker,
+};
 
 /// The pause between rounds while records remain, so that one log entry covers many containers.
 const INTERVAL: Duration = Duration::from_millis(250);

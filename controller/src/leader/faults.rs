@@ -20,8 +20,14 @@ use roster_model::{
 use roster_proto::wire::{self, fault_order::Order, request::Request};
 use roster_util::error::chain;
 
-use super::{Stopped, whenever_leading};
-use crate::{clocks::Reading, cluster::Cluster, dispatch::broker::Broker};
+use crate::{
+    cluster::{
+        Cluster,
+        clocks::Reading,
+        leadership::{Stopped, whenever_leading},
+    },
+    nodes::broker::Broker,
+};
 
 /// Timeout for a node to start or stop a fault.
 pub(crate) const FAULT_ORDER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -20,8 +20,13 @@ use self::{
     notes::ReportedTimings,
     watch::{IncidentTracker, Observation},
 };
-use super::{Stopped, liveness::Liveness, run_for_one_term};
-use crate::cluster::Cluster;
+use crate::{
+    cluster::{
+        Cluster,
+        leadership::{Stopped, run_for_one_term},
+    },
+    nodes::liveness::Liveness,
+};
 
 /// Delay before retrying a failed write.
 const RETRY: Duration = Duration::from_millis(500);

@@ -20,10 +20,9 @@ use roster_proto::wire::{self, request::Request};
 use roster_util::error::chain;
 use tokio::sync::watch;
 
-use super::Stopped;
 use crate::{
-    cluster::Cluster,
-    dispatch::broker::{Broker, NodeRequestError, Part},
+    cluster::{Cluster, leadership::Stopped},
+    nodes::broker::{Broker, NodeRequestError, Part},
 };
 
 /// The delay after the first failure, which doubles up to the maximum.

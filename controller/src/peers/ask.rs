@@ -11,7 +11,7 @@ use roster_proto::{
 use tonic::metadata::MetadataValue;
 
 use super::Peers;
-use crate::forward::ROOT;
+use crate::rpc::forward::ROOT;
 
 /// A healthy controller responds immediately.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -14,7 +14,10 @@ use roster_util::task::blocking;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Announced, Peers, RESPONSE_TIMEOUT, Shared, incoming::Partial};
-use crate::{examine::examine, status::not_stepped, vault::key::KeyFiles};
+use crate::{
+    host::{examine::examine, key::KeyFiles},
+    rpc::status::not_stepped,
+};
 
 /// The gRPC service.
 #[derive(Clone, Debug)]

@@ -29,7 +29,7 @@ use roster_views::cluster::{ClusterView, peer};
 
 use crate::{
     cli::{Cluster, Setting},
-    confirmation::confirm,
+    console::confirmation::confirm,
     render::{Format, cluster},
 };
 

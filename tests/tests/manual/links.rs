@@ -135,7 +135,7 @@ fn the_index_lists_every_page() {
 /// Adds each path of a page that a text file in or below `path` names, with that file.
 fn collect_mentions(path: &Path, found: &mut Vec<(String, PathBuf)>) {
     // The tests in `context.rs` create a build context with a `docs` of its own.
-    let ignored = ["target", "node_modules", "ctl/src/build/context.rs"];
+    let ignored = ["target", "node_modules", "ctl/src/images/build/context.rs"];
     if path.is_symlink() || ignored.iter().any(|name| path.ends_with(name)) {
         return;
     }

@@ -8,17 +8,14 @@ use tonic::Status;
 
 use super::targets::{self, ask};
 use crate::{
-    api::{
-        Api,
-        images::{
-            self,
-            share::{self, Reach, Shared, Sharing},
-        },
-        plain,
-        validate::image_reference_allowed,
-    },
+    api::{Api, plain},
     cluster::Requester,
-    dispatch::broker::{Answer, AskErrors},
+    images::{
+        self,
+        share::{self, Reach, Shared, Sharing},
+    },
+    nodes::broker::{Answer, AskErrors},
+    requests::validate::image_reference_allowed,
 };
 
 /// Maximum size of the message or the author, in bytes.

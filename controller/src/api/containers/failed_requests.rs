@@ -10,12 +10,13 @@ use tonic::Status;
 
 use super::targets;
 use crate::{
-    api::{
-        Api, Reply, ReplyStream,
-        filter::Selection,
+    api::Api,
+    nodes::{
+        broker::Broker,
         node_history::{CONCURRENCY, reason, selected_nodes},
     },
-    dispatch::broker::Broker,
+    requests::filter::Selection,
+    rpc::reply::{Reply, ReplyStream},
 };
 
 /// The log is in memory, and a node that hangs must not delay `why` or a follower for long.

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::targets::ask;
-use crate::dispatch::broker::Broker;
+use crate::nodes::broker::Broker;
 
 type Replies<T> = mpsc::Sender<Result<T, Status>>;
 

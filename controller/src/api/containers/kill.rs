@@ -11,7 +11,7 @@ use tonic::Status;
 use super::targets::ask_all;
 use crate::{
     cluster::{Cluster, Requester},
-    dispatch::broker::{AskErrors, Broker},
+    nodes::broker::{AskErrors, Broker},
 };
 
 const KILL: &str = "SIGKILL";

@@ -11,7 +11,7 @@ use roster_proto::wire;
 use tonic::Status;
 
 use super::targets::name_of;
-use crate::{cluster::Cluster, status::retry_safe};
+use crate::{cluster::Cluster, rpc::status::retry_safe};
 
 /// A responsive agent needs only moments. An unresponsive one is reported to the caller after this time.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -8,7 +8,7 @@ use roster_model::id::{ServiceId, TaskId};
 use tonic::Status;
 
 use super::targets;
-use crate::{api::images::resolve::local_pins, dispatch::broker::Broker};
+use crate::{images::resolve::local_pins, nodes::broker::Broker};
 
 /// Returns the command and the services whose tasks it replaces.
 pub(super) async fn command(

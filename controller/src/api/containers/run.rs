@@ -20,13 +20,13 @@ use sha2::{Digest, Sha256};
 use tonic::Status;
 
 use crate::{
-    api::{
+    images::resolve::local_pins,
+    nodes::broker::Broker,
+    requests::{
         filter::{FilterError, Selection},
-        images::resolve::local_pins,
         validate::validated,
     },
-    dispatch::broker::Broker,
-    status::{invalid_id, malformed},
+    rpc::status::{invalid_id, malformed},
 };
 
 /// Number of letters and digits after `-run-`: enough to avoid collisions between requests.

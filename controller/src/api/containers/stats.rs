@@ -10,8 +10,8 @@ use tonic::Status;
 
 use super::targets::{ask_all, name_of, runs, selections};
 use crate::{
-    api::{filter::resolve_node, node_history::ask_nodes},
-    dispatch::broker::Broker,
+    nodes::{broker::Broker, node_history::ask_nodes},
+    requests::filter::resolve_node,
 };
 
 /// Maximum tasks per response, which is then about two megabytes.

@@ -11,8 +11,9 @@ use roster_proto::wire::{self, container_request};
 use tonic::Status;
 
 use crate::{
-    api::{filter::Selection, kept},
-    dispatch::broker::{Answer, Broker, NodeRequestError},
+    api::kept,
+    nodes::broker::{Answer, Broker, NodeRequestError},
+    requests::filter::Selection,
 };
 
 /// Maximum names per request.

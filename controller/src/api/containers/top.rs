@@ -10,8 +10,8 @@ use tonic::Status;
 
 use super::targets::{ask, by_node, name_of};
 use crate::{
-    api::redaction::Redaction,
-    dispatch::broker::{Broker, NodeRequestError},
+    nodes::broker::{Broker, NodeRequestError},
+    requests::redaction::Redaction,
 };
 
 /// Nodes queried concurrently. Limited because a response can be a megabyte.

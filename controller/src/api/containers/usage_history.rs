@@ -11,11 +11,14 @@ use roster_model::{
 use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
 use tonic::Status;
 
-use crate::api::{
-    Api, Reply, ReplyStream,
-    filter::Selection,
-    node_history::{ask_nodes, removed_nodes, scope, selected_nodes, selection},
-    pages::Pages,
+use crate::{
+    api::Api,
+    nodes::node_history::{ask_nodes, removed_nodes, scope, selected_nodes, selection},
+    requests::filter::Selection,
+    rpc::{
+        pages::Pages,
+        reply::{Reply, ReplyStream},
+    },
 };
 
 const POINTS: RangeInclusive<u32> = 1..=2_000;

@@ -10,7 +10,7 @@ use roster_model::{
 };
 use roster_proto::wire;
 
-use crate::api::filter::{FilterError, Selection};
+use crate::requests::filter::{FilterError, Selection};
 
 /// Replicas listed in the error when none is running; more are counted.
 const LISTED: usize = 4;

@@ -22,9 +22,9 @@ use roster_proto::wire::{
 use tonic::Status;
 
 use crate::{
-    api::{filter::Selection, node_history},
     cluster::Cluster,
-    dispatch::broker::Broker,
+    nodes::{broker::Broker, node_history},
+    requests::filter::Selection,
 };
 
 /// Maximum number of tasks in the state whose logs one caller reads, because all may be open at the same time.

@@ -14,8 +14,8 @@ use super::{
 };
 use crate::{
     cluster::Cluster,
-    dispatch::broker::{Broker, NodeRequestError},
-    status::retry_safe,
+    nodes::broker::{Broker, NodeRequestError},
+    rpc::status::retry_safe,
 };
 
 /// Delay before retrying a request to an agent.

@@ -11,7 +11,7 @@ use super::{
     output::Output,
     source::{Read, Source},
 };
-use crate::dispatch::broker::{Broker, NodeRequestError};
+use crate::nodes::broker::{Broker, NodeRequestError};
 
 /// Logs that are requested ahead of their turn, to hide the latency.
 const OPENED_AHEAD: usize = 32;

@@ -6,7 +6,7 @@ use roster_model::time::Timestamp;
 use roster_proto::wire;
 
 use super::catalog::Log;
-use crate::dispatch::broker::{Answer, Broker, NodeRequestError, Part};
+use crate::nodes::broker::{Answer, Broker, NodeRequestError, Part};
 
 /// The last line of a task that a caller has received. Many lines can share one timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

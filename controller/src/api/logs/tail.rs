@@ -11,7 +11,7 @@ use super::{
     catalog::{Log, by_replica},
     source::{Read, Source},
 };
-use crate::dispatch::broker::Broker;
+use crate::nodes::broker::Broker;
 
 /// Replicas that are counted at the same time, and logs of each. Together they stay below an agent's limit of requests.
 const REPLICAS: usize = 32;

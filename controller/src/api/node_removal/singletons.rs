@@ -22,7 +22,7 @@ use tonic::Status;
 use crate::{
     api::Api,
     cluster::{ChangeError, Requester},
-    status::retry_safe,
+    rpc::status::retry_safe,
 };
 
 /// For requests in flight to finish, in addition to the grace periods of `pre_stop` and of the main process.

@@ -13,7 +13,10 @@ use roster_model::{
     spec::TaskSpec,
 };
 
-use crate::{api::volumes::on_nodes, dispatch::broker::Broker, survey};
+use crate::{
+    nodes::broker::Broker,
+    volumes::{api::on_nodes, survey},
+};
 
 type Nodes<'a> = BTreeSet<&'a NodeId>;
 

@@ -11,7 +11,7 @@ use roster_proto::wire::{self, image_answer, request::Request};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{RESPONSE_TIMEOUT, Replies, Search, SharedSearch, answer};
-use crate::dispatch::broker::{Answer, Part};
+use crate::nodes::broker::{Answer, Part};
 
 /// Maximum addresses per node; they are tried concurrently.
 const ADDRESSES: usize = 4;
@@ -83,7 +83,7 @@ impl Search {
         let asked = async {
             let mut offer = self.dispatcher.broker.request(from, Request::ImageOffer(offer)).await?;
             let offered = offer.next().await;
-            Ok::<_, crate::dispatch::broker::NodeRequestError>((offered.transpose()?, offer))
+            Ok::<_, crate::nodes::broker::NodeRequestError>((offered.transpose()?, offer))
         };
         match tokio::time::timeout(RESPONSE_TIMEOUT, asked).await {
             Ok(Ok((Some(Part::ImageOffered(offered)), offer))) => {

@@ -28,10 +28,11 @@ use tonic::Streaming;
 
 use crate::{
     cluster::Cluster,
-    data_dir::DataDirectory,
-    dispatch::{Dispatcher, Rounds, Sessions, broker::Broker},
-    leader::{incidents::Incidents, liveness::Liveness},
-    vault::{Vault, key::KeyFiles},
+    dispatch::{Dispatcher, Rounds},
+    host::{data_dir::DataDirectory, key::KeyFiles},
+    leader::incidents::Incidents,
+    nodes::{broker::Broker, liveness::Liveness, sessions::Sessions},
+    security::vault::Vault,
 };
 
 pub(super) const PERIOD: Duration = Duration::from_secs(1);

@@ -18,7 +18,7 @@ use roster_model::{
 use roster_proto::wire::metric_sample::Outcome;
 use tokio::time::Instant;
 
-use crate::leader::usage::{Traffic, UsageSample, UsageStore, WindowUsage};
+use crate::nodes::usage::{Traffic, UsageSample, UsageStore, WindowUsage};
 
 /// The largest value whose thousandths still fit in a [`Load`].
 const MAX_METRIC: f64 = 1e15;

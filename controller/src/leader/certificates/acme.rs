@@ -21,10 +21,12 @@ use tokio::{
 
 use super::http_client::{self, RateLimit};
 use crate::{
-    certificate_bundle::{self, BundleError},
     cluster::{ChangeError, Cluster},
-    dispatch::RouteAcks,
-    vault::{Vault, VaultError},
+    nodes::route_acks::RouteAcks,
+    security::{
+        certificate_bundle::{self, BundleError},
+        vault::{Vault, VaultError},
+    },
 };
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(180);

@@ -7,7 +7,7 @@ use roster_model::time::Timestamp;
 use roster_util::error::chain;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::{cluster::Cluster, leader::Stopped};
+use crate::cluster::{Cluster, leadership::Stopped};
 
 /// Agents fetch a certificate after they get its routes. A redirect before that would meet the self-signed one.
 const DELIVERY_TIME: Duration = Duration::from_secs(2);

@@ -14,7 +14,7 @@ use roster_proto::wire::{self, cluster_client::ClusterClient};
 use tokio::io::{AsyncRead, AsyncWriteExt};
 use tokio_util::io::ReaderStream;
 
-use crate::{cli::Restore, output_file};
+use crate::{cli::Restore, console::output_file};
 
 /// Well below gRPC's 4 MiB message limit, and large enough that the overhead is negligible.
 const CHUNK: usize = 256 << 10;

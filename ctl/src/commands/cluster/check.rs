@@ -25,7 +25,7 @@ use roster_views::check::{Check, Report};
 
 use self::{hosts::Reports, stack::Stack};
 use crate::{
-    interrupt::Interrupt,
+    console::interrupt::Interrupt,
     render::{self, Format},
 };
 

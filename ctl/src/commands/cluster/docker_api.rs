@@ -27,9 +27,11 @@ use roster_proto::wire::builds_client::BuildsClient;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
-    build::{self, Screen},
     cli::DockerApi,
-    registry::GivenLogins,
+    images::{
+        build::{self, Screen},
+        registry::GivenLogins,
+    },
 };
 
 const SOCKET: &str = "roster-docker.sock";

@@ -299,7 +299,7 @@ fn is_wanted(args: &Events, event: &Placed) -> Result<bool, Error> {
 fn print(args: &Events, event: &Placed) -> Result<(), Error> {
     let view = PlacedView::from(event);
     if args.shape.format.is_some() {
-        return crate::listing::print_shaped(&args.shape, &[document(&view)]);
+        return crate::console::listing::print_shaped(&args.shape, &[document(&view)]);
     }
     let format = args.output.output;
     roster_ctl_common::output::write_out(&match format {

@@ -28,7 +28,7 @@ use tonic::Code;
 
 use crate::{
     cli::{AgentDir, Confirm, Init, Join},
-    confirmation::confirm,
+    console::confirmation::confirm,
 };
 
 /// How long to wait for the controller, which restarts after `init`.

@@ -28,8 +28,8 @@ use tokio::time::timeout;
 
 use crate::{
     cli::{self, Label, LabelChange, Listing, Maintain, RemoveNodes},
-    fault_warnings,
-    listing::{self, OutputOptions, print_listing},
+    console::listing::{self, OutputOptions, print_listing},
+    nodes::fault_warnings,
     render::{Format, cluster, list as lists},
 };
 

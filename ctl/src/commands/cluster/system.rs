@@ -15,11 +15,11 @@ use roster_views::usage::DiskUsage;
 use crate::{
     cli::{Confirm, System},
     commands::resources::image::library,
-    confirmation::confirm_prune,
-    listing::print,
-    ownership, plain,
+    console::{confirmation::confirm_prune, listing::print},
+    containers::plain,
+    project::ownership,
     render::table::Table,
-    volume_removal,
+    volumes::volume_removal,
 };
 
 pub(crate) async fn run(args: System, options: &ConnectOptions) -> Result<Outcome, Error> {

@@ -9,7 +9,7 @@ use roster_proto::wire;
 
 use crate::{
     cli::{MachineRole, Token},
-    listing::print_listing,
+    console::listing::print_listing,
     render::cluster::{self, TokenInfo},
 };
 

@@ -33,7 +33,7 @@ pub(crate) async fn run(args: Ui, options: &ConnectOptions) -> Result<Outcome, E
             experiments: args.experiments,
             context,
             cluster_name,
-            login: crate::registry::find_login,
+            login: crate::images::registry::find_login,
         },
     );
 

@@ -26,7 +26,7 @@ use roster_proto::wire::{self, controller::Role};
 use super::check;
 use crate::{
     cli::{AddNodes, Remote, Up},
-    interrupt::Interrupt,
+    console::interrupt::Interrupt,
     render::{Format, table::Table},
 };
 

@@ -24,7 +24,7 @@ use roster_proto::wire;
 use super::{backup, check};
 use crate::{
     cli::Upgrade,
-    interrupt::Interrupt,
+    console::interrupt::Interrupt,
     render::{Format, table::Table},
 };
 

@@ -9,7 +9,7 @@ use roster_proto::wire::{self, live_client::LiveClient, live_work::Work};
 
 use crate::{
     cli::Attach,
-    live::session::{Session, SessionResult},
+    containers::live::session::{Session, SessionResult},
 };
 
 pub(crate) async fn run(args: Attach, client: LiveClient<Transport>) -> Result<Outcome, Error> {

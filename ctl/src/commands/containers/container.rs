@@ -11,10 +11,9 @@ use roster_proto::wire::{self, update_container_request::Change};
 
 use crate::{
     cli::{self, Confirm, Rename, Wait},
-    confirmation::confirm_prune,
-    failures::Failures,
-    ownership,
-    plain::{among, find, ids, names, prune, remove, stopped},
+    console::{confirmation::confirm_prune, failures::Failures},
+    containers::plain::{among, find, ids, names, prune, remove, stopped},
+    project::ownership,
 };
 
 pub(crate) async fn run(args: cli::Container, options: &ConnectOptions) -> Result<Outcome, Error> {

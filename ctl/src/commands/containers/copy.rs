@@ -24,8 +24,8 @@ use tonic::Streaming;
 
 use crate::{
     cli::{Cp, Place},
-    live::session::{grant, say},
-    output_file,
+    console::output_file,
+    containers::live::session::{grant, say},
 };
 
 /// The size of an archive chunk, and how many chunks may be queued.

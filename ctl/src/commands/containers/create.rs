@@ -17,9 +17,8 @@ use roster_proto::{call, wire};
 use self::plain_mounts::LocalSources;
 use crate::{
     cli::{Create, Process, Settings},
-    image_transfer,
-    plain::{find, spec},
-    registry::for_image,
+    containers::plain::{find, spec},
+    images::{image_transfer, registry::for_image},
 };
 
 pub(crate) async fn create_only(args: Create, options: &ConnectOptions) -> Result<Outcome, Error> {

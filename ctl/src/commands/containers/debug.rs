@@ -11,10 +11,12 @@ use roster_proto::wire::{self, live_client::LiveClient, live_work::Work};
 
 use crate::{
     cli::Debug,
-    environment::environment,
-    live::{
-        session::{Session, SessionResult},
-        streams,
+    containers::{
+        environment::environment,
+        live::{
+            session::{Session, SessionResult},
+            streams,
+        },
     },
 };
 

@@ -10,12 +10,14 @@ use roster_proto::wire::{self, live_client::LiveClient, live_work::Work};
 
 use crate::{
     cli::Exec,
-    environment::{environment, service_environment},
-    live::{
-        session::{Session, SessionResult},
-        streams::{Streams, must_be_at_terminal},
+    containers::{
+        environment::{environment, service_environment},
+        live::{
+            session::{Session, SessionResult},
+            streams::{Streams, must_be_at_terminal},
+        },
+        plain,
     },
-    plain,
 };
 
 pub(crate) async fn run(args: Exec, options: &ConnectOptions) -> Result<Outcome, Error> {

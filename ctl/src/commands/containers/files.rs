@@ -10,7 +10,7 @@ use roster_views::container::ChangeView;
 
 use crate::{
     cli::{Diff, Export},
-    output_file::{output, save},
+    console::output_file::{output, save},
 };
 
 /// Prints changes as they arrive; JSON and YAML are collected into one document.

@@ -27,7 +27,7 @@ use roster_views::{
 
 use crate::{
     cli::{Inspect, Kind},
-    listing::{OutputOptions, show},
+    console::listing::{OutputOptions, show},
     render::{Format, inspect},
 };
 

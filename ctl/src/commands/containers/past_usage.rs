@@ -13,7 +13,7 @@ use roster_views::past_usage::SeriesView;
 
 use crate::{
     cli::{Moment, Stats},
-    listing::print_shaped,
+    console::listing::print_shaped,
     render::{Format, past_usage},
 };
 

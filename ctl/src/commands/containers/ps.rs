@@ -19,9 +19,8 @@ use roster_views::task::TaskView;
 
 use crate::{
     cli::Ps,
-    fault_warnings,
-    listing::{note_if_empty, print_listing, users},
-    node_problems::problems_behind,
+    console::listing::{note_if_empty, print_listing, users},
+    nodes::{fault_warnings, node_problems::problems_behind},
     render::{self, list, rollout},
 };
 

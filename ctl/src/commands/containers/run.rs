@@ -25,13 +25,15 @@ use roster_proto::{call, wire};
 use super::create::create;
 use crate::{
     cli::{Run, Settings, Waiting},
-    converge,
-    environment::service_environment,
-    live::{
-        start::{Attachment, Ending, attend},
-        streams::{self, Streams},
+    containers::{
+        environment::service_environment,
+        live::{
+            start::{Attachment, Ending, attend},
+            streams::{self, Streams},
+        },
+        plain,
     },
-    plain,
+    converge,
 };
 
 /// Timeout for removing the task. It has exited or is being stopped, and its record is deleted when its node confirms

@@ -18,13 +18,15 @@ use roster_proto::wire;
 
 use crate::{
     cli::{Restart, Start, Stop, Waiting},
-    converge,
-    failures::Failures,
-    live::{
-        start::{Attachment, Ending, attend},
-        streams,
+    console::failures::Failures,
+    containers::{
+        live::{
+            start::{Attachment, Ending, attend},
+            streams,
+        },
+        plain,
     },
-    plain,
+    converge,
 };
 
 pub(crate) async fn start(args: Start, options: &ConnectOptions) -> Result<Outcome, Error> {

@@ -21,7 +21,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::past_usage;
 use crate::{
     cli::{Shape, Stats},
-    listing::print_shaped,
+    console::listing::print_shaped,
     render::{Format, table::cut, usage},
 };
 

@@ -8,7 +8,7 @@ use roster_ctl_common::{
 use roster_proto::wire;
 use roster_views::container::ProcessView;
 
-use crate::{cli::Top, listing::print, render::usage};
+use crate::{cli::Top, console::listing::print, render::usage};
 
 pub(crate) async fn run(args: Top, options: &ConnectOptions) -> Result<Outcome, Error> {
     let (mut containers, _) = roster_client::containers(options).await?;

@@ -28,7 +28,7 @@ use roster_views::why::{Known, WhyView};
 
 use crate::{
     cli::{Kind, Why},
-    node_problems::problems_behind,
+    nodes::node_problems::problems_behind,
     render::{self, why},
 };
 

@@ -43,7 +43,7 @@ use roster_model::id::StackName;
 use self::driver::Driver;
 use crate::{
     cli::{self, RunExperiment},
-    interrupt::Interrupt,
+    console::interrupt::Interrupt,
 };
 
 /// How often a run is tried while something outside the experiment disturbs it.

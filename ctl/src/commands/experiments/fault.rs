@@ -16,7 +16,7 @@ use roster_views::fault::FaultView;
 use crate::{
     cli::{self, Cut, Daemon, EndFaults, FaultDuration, KillFault, Listing, Slow, Squeeze},
     commands::containers::signals,
-    listing::{note_if_empty, print_listing},
+    console::listing::{note_if_empty, print_listing},
     render::fault,
 };
 

@@ -16,7 +16,10 @@ pub(crate) async fn run(args: Version, options: &ConnectOptions) -> Result<Outco
         versions.controller = Some(Controller { version, state_version, leader, term });
     }
     if args.shape.format.is_some() {
-        crate::listing::print_shaped(&args.shape, &[serde_json::to_value(&versions).expect("views are plain data")])?;
+        crate::console::listing::print_shaped(
+            &args.shape,
+            &[serde_json::to_value(&versions).expect("views are plain data")],
+        )?;
         return Ok(Outcome::Done);
     }
     let text = args.output.output.document(&versions).unwrap_or_else(|| table(&versions));

@@ -13,14 +13,19 @@ use roster_ctl_common::{
 use roster_model::spec::{ExtraHost, KernelSettings, NetworkMode, Ulimit, naming, rules};
 
 use crate::{
-    build::{self, Screen, input},
     cli::{Build, StepNetwork},
-    distribution::report_distribution,
-    image_transfer, ownership,
-    registry::GivenLogins,
+    images::{
+        build::{self, Screen, input},
+        distribution::report_distribution,
+        image_transfer,
+        registry::GivenLogins,
+    },
+    project::{
+        ownership,
+        service_builds::{Choices, build_services},
+        sources::Sources,
+    },
     render::list::short,
-    service_builds::{Choices, build_services},
-    sources::Sources,
 };
 
 /// The controller's limit for all secrets of a build together.

@@ -10,7 +10,7 @@ use roster_ctl_common::{
 use roster_model::report::ImageInfo;
 use roster_proto::wire;
 
-use crate::{cli::Commit, distribution};
+use crate::{cli::Commit, images::distribution};
 
 pub(crate) async fn run(args: Commit, options: &ConnectOptions) -> Result<Outcome, Error> {
     let commit = wire::CommitContainer {

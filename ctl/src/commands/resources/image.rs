@@ -16,9 +16,8 @@ use roster_views::image::ImageView;
 use super::commit::changes;
 use crate::{
     cli::{Image, Shape},
-    failures::Failures,
-    listing::print_listing,
-    registry::for_image,
+    console::{failures::Failures, listing::print_listing},
+    images::registry::for_image,
     render::list,
 };
 
@@ -49,7 +48,7 @@ pub(crate) async fn run(args: Image, client: &mut Client, options: &ConnectOptio
         Image::Pull { reference, nodes } => {
             let credentials = for_image(&reference);
             let request = wire::PullImageRequest { reference: reference.clone(), nodes: nodes.nodes, credentials };
-            for image in crate::image_transfer::pull(client, request).await? {
+            for image in crate::images::image_transfer::pull(client, request).await? {
                 write_out(&format!("pulled {reference} on {}\n", image.node))?;
             }
         }

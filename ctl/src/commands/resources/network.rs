@@ -20,7 +20,7 @@ use roster_views::network::{NetworkDocument, NetworkView};
 
 use crate::{
     cli::{CreateNetwork, Network},
-    listing::{OutputOptions, print_listing, show},
+    console::listing::{OutputOptions, print_listing, show},
     render::networks,
 };
 
@@ -29,7 +29,11 @@ pub(crate) async fn run(args: Network, options: &ConnectOptions) -> Result<Outco
     match args {
         Network::Ls(listing) => {
             let networks = listed(&client).await?;
-            crate::listing::note_if_empty(&listing, &networks, "there are no networks: applying a stack creates one");
+            crate::console::listing::note_if_empty(
+                &listing,
+                &networks,
+                "there are no networks: applying a stack creates one",
+            );
             print_listing(
                 &listing,
                 networks,

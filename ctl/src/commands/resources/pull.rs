@@ -11,7 +11,12 @@ use roster_ctl_common::{
 };
 use roster_proto::wire;
 
-use crate::{cli::Pull, failures::Failures, image_transfer, ownership, registry::for_image, sources::Sources};
+use crate::{
+    cli::Pull,
+    console::failures::Failures,
+    images::{image_transfer, registry::for_image},
+    project::{ownership, sources::Sources},
+};
 
 /// Whether the project can build each image, by its name.
 type Images = BTreeMap<String, bool>;

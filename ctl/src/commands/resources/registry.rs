@@ -10,9 +10,8 @@ use roster_views::image::FoundView;
 
 use crate::{
     cli::{Push, Search},
-    image_transfer::send,
-    listing::print_listing,
-    registry::for_image,
+    console::listing::print_listing,
+    images::{image_transfer::send, registry::for_image},
     render::list,
 };
 

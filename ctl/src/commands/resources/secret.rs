@@ -19,7 +19,7 @@ use roster_views::file::FileDocument;
 
 use crate::{
     cli::{CreateKept, Kept},
-    listing::print_listing,
+    console::listing::print_listing,
     render::files,
 };
 

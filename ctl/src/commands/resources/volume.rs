@@ -32,13 +32,14 @@ use crate::{
         Volume, Waiting,
     },
     commands::stacks::backup,
-    confirmation::confirm_prune,
-    listing::print_shaped,
-    output_file, ownership,
+    console::{confirmation::confirm_prune, listing::print_shaped, output_file},
+    project::ownership,
     render::volumes,
-    restore_progress,
-    volume_removal::{note_remaining_snapshots, prunable_snapshots, remove, without_project_data},
-    volume_revert,
+    volumes::{
+        restore_progress,
+        volume_removal::{note_remaining_snapshots, prunable_snapshots, remove, without_project_data},
+        volume_revert,
+    },
 };
 
 pub(crate) async fn run(args: Volume, connect_options: &ConnectOptions) -> Result<Outcome, Error> {

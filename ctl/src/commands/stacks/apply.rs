@@ -34,9 +34,8 @@ use self::{review::Review, rollback::Rollback};
 use crate::{
     cli::{self, Plan, Reveal, Waiting},
     converge,
-    ownership::ApplyGuard,
+    project::{ownership::ApplyGuard, sources::Sources},
     render,
-    sources::Sources,
 };
 
 pub(crate) async fn plan(args: Plan, options: &ConnectOptions) -> Result<Outcome, Error> {

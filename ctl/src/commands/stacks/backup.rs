@@ -30,7 +30,12 @@ use tempfile::NamedTempFile;
 use tokio::sync::mpsc;
 use tonic::Streaming;
 
-use crate::{backup_items, cli::BackupStack, interrupt::Interrupt, output_file, targets};
+use crate::{
+    cli::BackupStack,
+    console::{interrupt::Interrupt, output_file},
+    project::targets,
+    volumes::backup_items,
+};
 
 /// Chunks between the connection and the thread that writes.
 const QUEUE: usize = 8;

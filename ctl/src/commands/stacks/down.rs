@@ -13,7 +13,7 @@ use super::remove;
 use crate::{
     cli::{DownStack, Rm, Stop, Waiting},
     commands::containers::start_stop,
-    ownership::{self, Script},
+    project::ownership::{self, Script},
 };
 
 pub(crate) async fn run(args: DownStack, options: &ConnectOptions) -> Result<Outcome, Error> {

@@ -27,7 +27,7 @@ use roster_project_files::{
 };
 use roster_util::task::blocking;
 
-use crate::{cli, interrupt::Interrupt};
+use crate::{cli, console::interrupt::Interrupt};
 
 pub(crate) async fn run(args: cli::Fetch, options: &ConnectOptions) -> Result<Outcome, Error> {
     let loaded = project::load(&args.files, args.reading.options(), &args.targets)?;

@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 
 use crate::{
     cli::{Diff, History, Revisions},
-    listing::print,
+    console::listing::print,
     render::history,
 };
 

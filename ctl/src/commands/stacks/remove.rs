@@ -17,7 +17,7 @@ use roster_model::{
 };
 use roster_proto::wire;
 
-use crate::{cli::Rm, converge, failures::Failures, plain, volume_removal};
+use crate::{cli::Rm, console::failures::Failures, containers::plain, converge, volumes::volume_removal};
 
 enum ToRemove {
     Stack(String),

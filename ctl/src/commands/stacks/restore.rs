@@ -27,8 +27,10 @@ use roster_views::time::ago;
 
 use self::{archive::Archive, plan::Step, survey::Survey};
 use crate::{
-    backup_items, cli::RestoreStack, confirmation::confirm, interrupt::Interrupt, ownership, restore_progress,
-    volume_revert,
+    cli::RestoreStack,
+    console::{confirmation::confirm, interrupt::Interrupt},
+    project::ownership,
+    volumes::{backup_items, restore_progress, volume_revert},
 };
 
 /// Chunks between the thread that reads and the connection.

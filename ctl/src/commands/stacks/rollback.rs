@@ -15,7 +15,12 @@ use roster_model::{collect::CollectBTree, id::Version, report::ServiceAction};
 use roster_proto::wire;
 
 use super::apply::{self, review::Review};
-use crate::{cli::Rollback, confirmation::confirm, restore_progress, targets, volume_revert};
+use crate::{
+    cli::Rollback,
+    console::confirmation::confirm,
+    project::targets,
+    volumes::{restore_progress, volume_revert},
+};
 
 pub(crate) async fn run(args: Rollback, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
     let stack = targets::stack_or_current(args.stack.as_deref())?;

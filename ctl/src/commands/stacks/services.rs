@@ -8,7 +8,7 @@ use roster_views::service::ServiceInfo;
 
 use crate::{
     cli::Services,
-    listing::{note_if_empty, print_listing, users},
+    console::listing::{note_if_empty, print_listing, users},
     render::list,
 };
 

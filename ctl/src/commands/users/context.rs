@@ -18,7 +18,7 @@ use roster_views::{access::ContextView, time::ago_or_ahead};
 use crate::{
     cli::{Context as Command, Listing, Output},
     commands::cluster,
-    listing::{print, print_listing},
+    console::listing::{print, print_listing},
     render::table::{Cell, Table},
 };
 
@@ -96,7 +96,7 @@ fn list(listing: &Listing) -> Result<(), Error> {
     let config = Config::load()?;
     let views = config.contexts.iter().map(|(name, context)| view(name, context, &config));
     let views = views.collect::<Result<Vec<_>, _>>()?;
-    crate::listing::note_if_empty(listing, &views, "no contexts; `rctl context set` adds one");
+    crate::console::listing::note_if_empty(listing, &views, "no contexts; `rctl context set` adds one");
     print_listing(listing, views, |view| view.clone(), |views, _| table(views))?;
     if let Some(in_use) = &config.current {
         warn(&Variables::read(), in_use);

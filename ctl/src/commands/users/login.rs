@@ -13,7 +13,7 @@ use roster_proto::wire::{self, RegistryLogin};
 
 use crate::{
     cli::{Login, Logout},
-    registry::Logins,
+    images::registry::Logins,
 };
 
 pub(crate) async fn login(args: Login, options: &ConnectOptions) -> Result<Outcome, Error> {

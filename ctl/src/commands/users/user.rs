@@ -21,7 +21,7 @@ use tempfile::NamedTempFile;
 
 use crate::{
     cli::{Listing, User, UserRole},
-    listing::print_listing,
+    console::listing::print_listing,
     render::cluster::{self, UserInfo},
 };
 

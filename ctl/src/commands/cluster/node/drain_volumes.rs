@@ -13,7 +13,7 @@ use roster_model::{
     spec::Mode,
 };
 
-use crate::{cli::Drain, render::volume_moves, volume_move};
+use crate::{cli::Drain, render::volume_moves, volumes::volume_move};
 
 /// Continues after a volume that cannot move, and then reports all of them.
 pub(super) async fn move_all(

@@ -15,8 +15,7 @@ use roster_model::{
 use crate::{
     cli::{Confirm, Run, Settings, Waiting},
     commands::stacks::apply::{self, review::Review},
-    ownership::ApplyGuard,
-    sources::Sources,
+    project::{ownership::ApplyGuard, sources::Sources},
 };
 
 /// The spec with the edited sources, if the task is to use them. The service's name then includes its stack.

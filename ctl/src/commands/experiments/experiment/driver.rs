@@ -43,7 +43,7 @@ use roster_model::{
 use roster_proto::wire;
 
 use super::inputs;
-use crate::{cli::Waiting, commands::stacks::apply, converge, volume_removal};
+use crate::{cli::Waiting, commands::stacks::apply, converge, volumes::volume_removal};
 
 /// Timeout for a stack to be removed, and the default for it to come up.
 const STACK_TIMEOUT: Duration = Duration::from_secs(3 * 60);

@@ -25,9 +25,9 @@ use roster_proto::wire;
 use tonic::Code;
 
 use crate::{
-    registry::find_login,
+    images::registry::find_login,
+    project::service_builds::{Choices, build_services},
     render::Format,
-    service_builds::{Choices, build_services},
 };
 
 /// Builds the services' images and pins their tags, as `apply` does.

@@ -17,8 +17,8 @@ use serde_json::{Map, Value, json};
 use super::report;
 use crate::{
     cli::{Document, Shape},
-    listing::print_shaped,
-    output_file, ownership,
+    console::{listing::print_shaped, output_file},
+    project::ownership,
     render::{
         Format,
         list::short,

@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeekExt};
 use tonic::Code;
 
 use super::{archive::ArchiveIndex, report};
-use crate::distribution::report_distribution;
+use crate::images::distribution::report_distribution;
 
 type Upload = Box<dyn AsyncRead + Send + Unpin>;
 

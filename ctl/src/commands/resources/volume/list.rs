@@ -7,7 +7,7 @@ use roster_ctl_common::{error::Error, notice};
 use roster_model::report::VolumeView;
 use roster_views::volume::VolumeDocument;
 
-use crate::{cli::Listing, listing::print_listing, render::volumes};
+use crate::{cli::Listing, console::listing::print_listing, render::volumes};
 
 pub(super) fn print(listing: &Listing, mut all: Vec<VolumeView>) -> Result<(), Error> {
     // Default copies get another name every hour, so a script that handles each listed name must not see them.

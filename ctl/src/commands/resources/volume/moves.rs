@@ -12,7 +12,7 @@ use crate::{
     cli::MoveVolume,
     converge::kills,
     render::volume_moves as render,
-    volume_move::{begin, follow, request},
+    volumes::volume_move::{begin, follow, request},
 };
 
 pub(super) async fn run(args: MoveVolume, client: &mut Volumes, options: &ConnectOptions) -> Result<Outcome, Error> {

@@ -9,8 +9,8 @@ use roster_proto::wire;
 
 use crate::{
     cli::RevertVolume,
-    confirmation::confirm,
-    volume_revert::{effect, execute, note_completed_jobs, plan},
+    console::confirmation::confirm,
+    volumes::volume_revert::{effect, execute, note_completed_jobs, plan},
 };
 
 pub(super) async fn run(

@@ -18,7 +18,7 @@ use roster_proto::wire;
 use super::{applied_plan_text, risks, warn, warn_of_rollback};
 use crate::{
     cli::{Confirm, Reveal},
-    ownership::ApplyGuard,
+    project::ownership::ApplyGuard,
     render,
 };
 

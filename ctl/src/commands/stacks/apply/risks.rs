@@ -7,7 +7,7 @@ use roster_client::warnings;
 use roster_ctl_common::error::Error;
 use roster_model::report::{FilePlan, ServiceAction, ServicePlan, SlotAction, StackPlan};
 
-use crate::confirmation::confirm_risk;
+use crate::console::confirmation::confirm_risk;
 
 struct Risk {
     /// Completes "Continue, although ...".

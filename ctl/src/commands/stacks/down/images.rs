@@ -10,7 +10,7 @@ use tonic::Code;
 
 use crate::{
     cli::{DownStack, RemovedImages},
-    sources::Sources,
+    project::sources::Sources,
 };
 
 /// The images that the option selects in the Compose file.

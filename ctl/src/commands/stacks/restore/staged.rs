@@ -9,7 +9,7 @@ use roster_util::{chunks, task::blocking};
 use tokio::sync::mpsc;
 
 use super::{QUEUE, archive::Archive, plan::Step, survey::Survey};
-use crate::restore_progress;
+use crate::volumes::restore_progress;
 
 /// Returns the cluster's plan for each step.
 pub(super) async fn plan(

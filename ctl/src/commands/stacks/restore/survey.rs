@@ -19,7 +19,7 @@ use roster_model::{
 use roster_proto::wire;
 
 use super::plan::{Mounts, Renaming, Step};
-use crate::{backup_items, cli::RestoreStack};
+use crate::{cli::RestoreStack, volumes::backup_items};
 
 pub(super) struct Survey {
     /// The stack that gets the data.

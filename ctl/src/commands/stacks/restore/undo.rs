@@ -11,7 +11,7 @@ use roster_proto::wire::{self, volume_move::Phase};
 use roster_views::time::ago;
 
 use super::{finish, until_interrupted};
-use crate::{cli::RestoreStack, confirmation::confirm, ownership, restore_progress};
+use crate::{cli::RestoreStack, console::confirmation::confirm, project::ownership, volumes::restore_progress};
 
 pub(super) async fn run(args: &RestoreStack, options: &ConnectOptions) -> Result<Outcome, Error> {
     let stack = stack_name(args)?;

@@ -5,7 +5,7 @@ use roster_ctl_common::{notice, text::clean};
 use roster_proto::wire;
 
 use super::{archive::Archive, plan::Step, survey::Survey};
-use crate::backup_items;
+use crate::volumes::backup_items;
 
 const MAX_NAMED_FILES: usize = 10;
 

@@ -1,0 +1,120 @@
+//! Checks requests for snapshots, which the leader's [`Snapshots`](crate::volumes::snapshots) takes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use roster_controller_core::state::{
+    ClusterState, CopyReason, SnapshotStep,
+    command::{Command, CommandError},
+};
+use roster_model::{
+    collect::CollectBTree,
+    id::{StackName, VolumeName},
+    spec::SnapshotPolicy,
+};
+use roster_proto::wire;
+use tonic::Status;
+
+use crate::{
+    api::Api,
+    rpc::status::{invalid_id, refused},
+    volumes::snapshots::SnapshotRequest,
+};
+
+const MAX_LABEL: usize = 40;
+
+pub(super) async fn take(api: &Api, request: wire::SnapshotRequest) -> Result<wire::SnapshotResponse, Status> {
+    let state = api.cluster.read();
+    if request.label.as_deref().is_some_and(|label| !is_label(label)) {
+        return Err(Status::invalid_argument(format!(
+            "a snapshot's name has up to {MAX_LABEL} letters, digits, '-', '_' or '.', and not only digits"
+        )));
+    }
+    let mut volumes = BTreeMap::new();
+    for name in request.more_volumes.iter().chain([&request.volume]) {
+        let max_pause = request.max_pause_ms_by_volume.get(name).copied().or(request.max_pause_ms);
+        let max_pause = max_pause.map(Duration::from_millis);
+        if let Some(max_pause) = max_pause {
+            SnapshotPolicy::check_max_pause(max_pause).map_err(Status::invalid_argument)?;
+        }
+        volumes.insert(existing_volume(&state, name)?, max_pause);
+    }
+    let (reason, revision) = match request.stack {
+        None => (CopyReason::Manual, None),
+        Some(stack) => {
+            let history = state.history.get(&StackName::new(stack.as_str()).map_err(invalid_id)?);
+            match history.and_then(|history| history.revisions.last()) {
+                Some(latest) => (CopyReason::BeforeRevision(latest.number.saturating_add(1)), Some(latest.at)),
+                // The stack was removed with its history. Any time marks the snapshot as one from before a change.
+                None => (CopyReason::BeforeRevision(1), Some(api.cluster.now())),
+            }
+        }
+    };
+    if let Some(label) = &request.label {
+        let copies = leftovers(&state, &Vec::from_iter(volumes.keys()), label)?;
+        if !copies.is_empty() {
+            api.cluster.change(Command::DiscardCopies { copies, expired: false }).await?;
+        }
+    }
+    let request = SnapshotRequest { volumes, reason, label: request.label, revision };
+    api.snapshots.take(&request).await.map_err(|failure| Status::failed_precondition(failure.to_string()))
+}
+
+/// Ends the default copies of anonymous volumes that were removed. The state machine does that for named ones.
+pub(super) async fn end_default_copies(
+    api: &Api,
+    volumes: &BTreeSet<VolumeName>,
+    is_data_lost: bool,
+) -> Result<(), Status> {
+    let state = api.cluster.read();
+    let copies = state.volume_copies.values().filter(|copy| copy.is_default() && volumes.contains(&copy.of));
+    let copies = copies.map(|copy| copy.name.clone()).collect_set();
+    if !copies.is_empty() {
+        let step = SnapshotStep::EndDefaultCopies { copies, is_data_lost };
+        api.cluster.change(Command::AdvanceSnapshot { step }).await?;
+    }
+    Ok(())
+}
+
+/// The anonymous volumes' parts of a snapshot with this label whose other parts the user has removed. They would keep the
+/// label from being used again, although the user never named them. Fails if parts of other named volumes are left too.
+fn leftovers(state: &ClusterState, requested: &[&VolumeName], label: &str) -> Result<BTreeSet<VolumeName>, Status> {
+    let mut parts = Vec::from_iter(state.volume_copies.values());
+    parts.retain(|copy| {
+        copy.reason == CopyReason::Manual
+            && copy.is_restorable()
+            && copy.of.snapshot(label).is_ok_and(|name| name == copy.name)
+            && requested.iter().any(|name| copy.group.contains(*name))
+    });
+    let names = parts.iter().map(|copy| copy.name.clone()).collect_set();
+    let has_data = |name: &VolumeName| state.owner_of(name).is_ok_and(|(node, _)| state.node_is_ready(node));
+    if parts.iter().all(|copy| copy.of.is_of_replica() && !requested.contains(&&copy.of) && has_data(&copy.of)) {
+        return Ok(names);
+    }
+    let names = Vec::from_iter(names.iter().map(VolumeName::as_str)).join(" ");
+    Err(Status::failed_precondition(format!(
+        "a snapshot named {label} already exists: choose another name, or remove it with `rctl volume rm {names}`"
+    )))
+}
+
+fn existing_volume(state: &ClusterState, name: &str) -> Result<VolumeName, Status> {
+    let volume = VolumeName::new(name).map_err(invalid_id)?;
+    if let Some(copy) = state.volume_copies.get(&volume) {
+        return Err(refused(CommandError::IsCopy { copy: volume, of: copy.of.clone() }));
+    }
+    if let Err(CommandError::NoSuchVolume(_)) = state.owner_of(&volume) {
+        return Err(Status::not_found(format!(
+            "there is no volume {volume}: use its full name from `rctl volume ls`, such as STACK_VOLUME"
+        )));
+    }
+    Ok(volume)
+}
+
+/// Numbers are reserved for the snapshots without a label.
+fn is_label(label: &str) -> bool {
+    label.len() <= MAX_LABEL
+        && label.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
+        && !label.chars().all(|c| c.is_ascii_digit())
+}

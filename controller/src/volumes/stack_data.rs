@@ -1,0 +1,303 @@
+//! Finds all data that a stack writes: its named and anonymous volumes, and the sources of its writable bind mounts.
+
+pub(crate) mod shared;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+};
+
+use futures::future::try_join_all;
+use roster_controller_core::state::{ClusterState, Service, Volume};
+use roster_model::{
+    collect::CollectBTree,
+    id::{NodeId, ServiceName, Slot, StackName, VolumeName},
+    spec::{Mode, Mount, sent_files::STORED_ENTRY},
+};
+use roster_proto::wire::{self, host_path_content::Kind as PathKind, volume_answer::Answer, volume_request::Request};
+
+use crate::{
+    nodes::broker::{Broker, NodeRequestError},
+    volumes::survey,
+};
+
+/// An item, with the replicas that mount it. One that shares another's namespaces counts as that one.
+#[derive(Default)]
+struct Found<'a> {
+    item: wire::DataItem,
+    replicas: BTreeSet<(&'a ServiceName, Slot)>,
+}
+
+struct Stack<'a> {
+    state: &'a ClusterState,
+    broker: &'a Arc<Broker>,
+    name: &'a StackName,
+    services: Vec<&'a Service>,
+}
+
+/// Empty if the stack has neither services nor volumes. A host path that several nodes share is one item.
+pub(crate) async fn list(
+    broker: &Arc<Broker>,
+    state: &ClusterState,
+    name: &StackName,
+) -> Result<Vec<wire::DataItem>, NodeRequestError> {
+    let mut items = list_by_node(broker, state, name).await?;
+    let duplicates = shared::find(broker, &items).await?;
+    shared::merge(&mut items, &duplicates);
+    Ok(items)
+}
+
+/// Like [`list`], but a shared host path has an item for each node.
+pub(crate) async fn list_by_node(
+    broker: &Arc<Broker>,
+    state: &ClusterState,
+    name: &StackName,
+) -> Result<Vec<wire::DataItem>, NodeRequestError> {
+    let services = state.services.values().map(Arc::as_ref);
+    let services = services.filter(|it| it.id.stack == *name && it.is_applied() && !it.removing).collect();
+    let stack = Stack { state, broker, name, services };
+    let mut found = Vec::new();
+    for volume in state.volumes.values() {
+        found.extend(stack.named_volume(volume));
+    }
+    found.extend(stack.anonymous_volumes().await?);
+    found.extend(stack.host_paths().await?);
+    Ok(grouped(found))
+}
+
+/// The item of a volume on a node, without its mounts.
+pub(crate) fn volume_item(state: &ClusterState, name: &VolumeName, node: &NodeId) -> wire::DataItem {
+    let location = wire::DataLocation { volume: name.to_string(), node: node.to_string(), ..Default::default() };
+    let moving = state.move_of(name).map(|moved| format!("it is being moved to {}; try again afterwards", moved.to));
+    wire::DataItem { obstacle: moving.or_else(|| node_obstacle(state, node)), ..item_at(state, location, node) }
+}
+
+fn item_at(state: &ClusterState, location: wire::DataLocation, node: &NodeId) -> wire::DataItem {
+    let is_lost = !state.node_is_ready(node) && state.is_accounted_for(node);
+    wire::DataItem { location: Some(location), obstacle: node_obstacle(state, node), is_lost, ..Default::default() }
+}
+
+fn node_obstacle(state: &ClusterState, node: &NodeId) -> Option<String> {
+    (!state.node_is_ready(node)).then(|| format!("its node {node} is unreachable"))
+}
+
+impl<'a> Found<'a> {
+    fn add_mount(&mut self, service: &'a Service, slots: impl IntoIterator<Item = Slot>, target: Option<&Path>) {
+        let name = &service.id.name;
+        let mount = wire::DataMount { service: name.to_string(), target: target.map(|it| it.display().to_string()) };
+        if !self.item.mounts.contains(&mount) {
+            self.item.mounts.push(mount);
+        }
+        let partner = service.spec.task.shares_with().unwrap_or(name);
+        self.replicas.extend(slots.into_iter().map(|slot| (partner, slot)));
+    }
+
+    fn is_tied_to(&self, other: &Self) -> bool {
+        let node = |found: &Self| found.item.location.as_ref().map(|location| location.node.clone());
+        !self.replicas.is_disjoint(&other.replicas) && node(self) == node(other)
+    }
+}
+
+impl<'a> Stack<'a> {
+    /// The service's replicas, also those that were scaled away with their anonymous volumes.
+    fn slots(&self, service: &Service) -> BTreeSet<Slot> {
+        let exists = |slot: &&Slot| !matches!(slot, Slot::Node(node) if !self.state.nodes.contains_key(node));
+        let mut slots = self.state.slots_of(&service.id).filter(exists).cloned().collect_set();
+        slots.extend(service.last_nodes.keys().map(|number| Slot::Replica(*number)));
+        if slots.is_empty() && service.spec.mode != Mode::Global {
+            slots.insert(Slot::Replica(1));
+        }
+        slots
+    }
+
+    fn slots_on(&self, service: &Service, node: &NodeId) -> Vec<Slot> {
+        let is_here = |slot: &Slot| !matches!(slot, Slot::Node(other) if other != node);
+        self.slots(service).into_iter().filter(is_here).collect()
+    }
+
+    /// One item for each node that has the volume, if the stack declares it or writes to it.
+    fn named_volume(&self, volume: &Volume) -> Vec<Found<'a>> {
+        let (name, is_own) = (&volume.name, volume.stack.as_ref() == Some(self.name));
+        let writes = |service: &&Service| service.spec.task.writable_volumes().any(|it| it.matches(name));
+        let is_memory = volume.spec.file_system.as_ref().is_some_and(|mounted| mounted.kind == "tmpfs");
+        let is_written = self.services.iter().any(writes);
+        if volume.removing || is_memory || !is_written && (!is_own || volume.spec.file_system.is_some()) {
+            return Vec::new();
+        }
+        if volume.spec.file_system.is_some() {
+            let location = Some(wire::DataLocation { volume: name.to_string(), ..Default::default() });
+            let obstacle = "it has `driver_opts`, so Roster does not store its files; `rctl volume export` reads them";
+            let item = wire::DataItem { location, obstacle: Some(obstacle.to_owned()), ..Default::default() };
+            return vec![Found { item, ..Found::default() }];
+        }
+        let (project_source, mut all) = (volume.spec.project_source(), Vec::new());
+        let root = project_source.map(|_| Path::new(STORED_ENTRY));
+        for node in volume.all_nodes() {
+            let item = wire::DataItem {
+                is_per_node: volume.per_node.contains(node) || volume.nodes.len() > 1,
+                project_source: project_source.map(str::to_owned),
+                ..volume_item(self.state, name, node)
+            };
+            let mut found = Found { item, ..Found::default() };
+            for &service in &self.services {
+                for mount in &service.spec.task.mounts {
+                    if let Mount::Volume { name: Some(mounted), target, subpath, .. } = mount
+                        && mounted.matches(name)
+                    {
+                        let slots = match mounted.replica_of(name) {
+                            Some(number) => vec![Slot::Replica(number)],
+                            None => self.slots_on(service, node),
+                        };
+                        found.add_mount(service, slots, (subpath.as_deref() == root).then_some(target.as_path()));
+                    }
+                }
+            }
+            all.push(found);
+        }
+        all
+    }
+
+    /// The nodes are asked, because the state learns of a first write late, and has no records for global services.
+    async fn anonymous_volumes(&self) -> Result<Vec<Found<'a>>, NodeRequestError> {
+        let (state, mut replicas) = (self.state, Vec::new());
+        for &service in &self.services {
+            for slot in self.slots(service) {
+                let node = match &slot {
+                    Slot::Node(node) => Some(node),
+                    Slot::Replica(_) => state.last_node(service, &slot),
+                };
+                replicas.extend(node.cloned().map(|node| (service, slot.clone(), node)));
+            }
+        }
+        let nodes = replicas.iter().map(|(_, _, node)| node).collect_set();
+        let nodes = Vec::from_iter(nodes.into_iter().filter(|node| node_obstacle(state, node).is_none()));
+        let prefixes = Vec::from_iter(self.services.iter().map(|service| VolumeName::prefix_of_service(&service.id)));
+        let requests = nodes.iter().map(|node| survey::written_volumes(self.broker, node, prefixes.clone()));
+        let reports = try_join_all(Vec::from_iter(requests)).await?;
+        let reports: BTreeMap<_, _> = nodes.into_iter().zip(reports).collect_map();
+        let mut all = Vec::new();
+        for (service, slot, node) in &replicas {
+            let prefix = VolumeName::prefix_of_replica(&service.id, slot);
+            let mut volumes = reports.get(node).cloned().unwrap_or_default();
+            for (name, record) in &service.anonymous_volumes {
+                if let Some(is_written) = record.nodes.get(node) {
+                    *volumes.entry(name.clone()).or_default() |= is_written;
+                }
+            }
+            volumes.retain(|name, _| name.as_str().starts_with(&prefix));
+            if volumes.is_empty() && service.has_anonymous_volumes() && !reports.contains_key(node) {
+                // Only the node knows their names.
+                volumes.extend(VolumeName::new(prefix).ok().map(|name| (name, true)));
+            }
+            for (name, is_written) in volumes {
+                let is_per_node = matches!(slot, Slot::Node(_));
+                // An empty volume belongs in a backup, so that a restore undoes the writes that come later.
+                let is_unwritten =
+                    !is_written && (service.is_scratch_volume(&name, slot) || !reports.contains_key(node));
+                let item = wire::DataItem { is_per_node, is_unwritten, ..volume_item(state, &name, node) };
+                let mut targets = service.spec.task.mounts.iter().map(Mount::target);
+                let target = targets.find(|target| VolumeName::of_replica(&service.id, slot, target) == name);
+                let mut found = Found { item, ..Found::default() };
+                found.add_mount(service, [slot.clone()], target);
+                all.push(found);
+            }
+        }
+        Ok(all)
+    }
+
+    /// The nodes on which the service's replicas have used the source last.
+    fn holders(&self, service: &'a Service, source: &Path) -> Vec<(Slot, NodeId)> {
+        let holder = |slot: Slot| match &slot {
+            Slot::Node(node) => Some((slot.clone(), node.clone())),
+            Slot::Replica(_) => Some((slot.clone(), self.state.holder_of(service, Some(&slot), source)?.clone())),
+        };
+        self.slots(service).into_iter().filter_map(holder).collect()
+    }
+
+    async fn host_paths(&self) -> Result<Vec<Found<'a>>, NodeRequestError> {
+        let mut places: BTreeMap<&Path, BTreeSet<NodeId>> = BTreeMap::new();
+        for &service in &self.services {
+            for source in service.spec.task.writable_sources() {
+                places.entry(source).or_default().extend(self.holders(service, source).into_iter().map(|it| it.1));
+            }
+        }
+        let mut all = Vec::new();
+        for (path, nodes) in &places {
+            for node in nodes {
+                let Some(item) = self.host_path(path, node).await? else { continue };
+                let mut found =
+                    Found { item: wire::DataItem { is_per_node: nodes.len() > 1, ..item }, ..Found::default() };
+                for &service in &self.services {
+                    for mount in &service.spec.task.mounts {
+                        if let Mount::Bind { source, target, .. } = mount
+                            && source.starts_with(path)
+                        {
+                            let holders = self.holders(service, source).into_iter();
+                            let slots = Vec::from_iter(holders.filter(|it| it.1 == *node).map(|it| it.0));
+                            if !slots.is_empty() {
+                                found.add_mount(service, slots, (source == path).then_some(target.as_path()));
+                            }
+                        }
+                    }
+                }
+                all.push(found);
+            }
+        }
+        Ok(all)
+    }
+
+    /// `None` for a socket or a device.
+    async fn host_path(&self, path: &Path, node: &NodeId) -> Result<Option<wire::DataItem>, NodeRequestError> {
+        let host_path = path.display().to_string();
+        let location =
+            wire::DataLocation { host_path: host_path.clone(), node: node.to_string(), ..Default::default() };
+        let mut item = item_at(self.state, location, node);
+        if item.obstacle.is_some() {
+            return Ok(Some(item));
+        }
+        let content = inspect_path(self.broker, node, host_path, false).await;
+        if let Ok(content) = &content {
+            item.resolved_path.clone_from(&content.resolved_path);
+        }
+        match content.map(|content| content.kind()) {
+            Ok(PathKind::Special) => return Ok(None),
+            Ok(PathKind::Missing) => {
+                let mut records = self.services.iter().filter_map(|service| service.directories.get(path));
+                item.is_lost = records.any(|record| record.is_expected_on(node));
+                item.is_unwritten = !item.is_lost;
+                item.obstacle = item.is_lost.then(|| format!("it is missing on {node}"));
+            }
+            Ok(kind) => item.is_file = kind == PathKind::File,
+            Err(error @ NodeRequestError::Failed { .. }) => item.obstacle = Some(error.to_string()),
+            Err(error) => return Err(error),
+        }
+        Ok(Some(item))
+    }
+}
+
+pub(crate) async fn inspect_path(
+    broker: &Arc<Broker>,
+    node: &NodeId,
+    path: String,
+    measure: bool,
+) -> Result<wire::HostPathContent, NodeRequestError> {
+    match survey::send_query(broker, node, Request::InspectPath(wire::InspectHostPath { path, measure })).await?.pop() {
+        Some(Answer::PathContent(content)) => Ok(content),
+        _ => Err(NodeRequestError::Lost(node.clone())),
+    }
+}
+
+/// Gives items that are tied, directly or through others, the same number.
+fn grouped(found: Vec<Found<'_>>) -> Vec<wire::DataItem> {
+    let mut groups: Vec<u32> = (0..).take(found.len()).collect();
+    for (index, one) in found.iter().enumerate() {
+        for (earlier, other) in found[..index].iter().enumerate() {
+            let (kept, merged) = (groups[earlier], groups[index]);
+            if kept != merged && one.is_tied_to(other) {
+                groups.iter_mut().filter(|group| **group == merged).for_each(|group| *group = kept);
+            }
+        }
+    }
+    found.into_iter().zip(groups).map(|(found, group)| wire::DataItem { group, ..found.item }).collect()
+}

@@ -1,0 +1,405 @@
+//! Resolves the targets of a command against the current project, and checks their owners.
+//!
+//! The project is the default target, and a name that its file has means its service. Another name that only one stack
+//! has still means that one, but a change to it needs confirmation.
+
+mod names;
+
+use std::{
+    collections::BTreeMap,
+    io::{self, IsTerminal},
+};
+
+use Access::{Change, Read};
+use roster_client::{Client, ConnectOptions, lookup, owners};
+use roster_compose::outline::{self, Outline};
+use roster_ctl_common::{
+    error::Error,
+    notice,
+    project::{compose_options, current, current_if_readable, is_selected, service_name},
+    service_list,
+};
+use roster_model::{
+    id::{ServiceId, ServiceName},
+    node::Node,
+    report::ServiceView,
+    target_name::TargetName,
+};
+use roster_proto::wire;
+use tonic::Code;
+
+use self::names::{Meaning, Project};
+use crate::{
+    cli::{
+        Attach, Command, Commit, Container, Cp, Debug, Diff, Events, Exec, Export, Fault, Image, ImportVolume,
+        Incidents, Kill, KillFault, Kind, Logs, MoveVolume, Network, Pause, Place, PortForward, Ps, RemoveVolumes,
+        Restart, RevertVolume, Rm, Rollout, SnapshotVolume, Squeeze, Start, Stats, Stop, Top, Unpause, Volume,
+    },
+    containers::plain,
+    project::ownership::{self, Script},
+};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    Read,
+    /// The command changes or enters its target.
+    Change,
+}
+
+/// Adds the default target, and the project's name to ambiguous ones. Asks before it changes what may not be meant.
+pub(crate) async fn resolve_targets(command: &mut Command, options: &ConnectOptions) -> Result<(), Error> {
+    let mut warnings = BTreeMap::new();
+    normalize_names(command);
+    if !add_default(command, options).await? {
+        skip_undeployed(command, options).await?;
+        warnings = qualify(command, options).await?;
+    }
+    let Some(mut changed) = changed_objects(command)? else { return Ok(()) };
+    let client = roster_client::control(options).await?;
+    if matches!(command, Command::Rebalance(args) if args.services.is_empty()) {
+        changed.targets.extend(owners::stack_users(&client).await?.into_keys().map(|stack| format!("{stack}/")));
+    }
+    for (stack, warning) in owners::warnings(&client, changed, None).await? {
+        warnings.entry(stack).and_modify(|first| *first = format!("{warning}; {first}")).or_insert(warning);
+    }
+    if warnings.is_empty() {
+        return Ok(());
+    }
+    let project = current_if_readable();
+    let stack = project.as_ref().map(|project| project.name.as_str());
+    ownership::confirm(&warnings, stack, script_policy(command), options.assume_yes)
+}
+
+/// Replaces the file's spelling of a service, such as `DB` or `shop.db`, with Roster's name for it.
+fn normalize_names(command: &mut Command) {
+    let mut names = match command {
+        Command::Run(args) if args.settings != Default::default() => return,
+        Command::Run(args) => vec![&mut args.service],
+        _ => targets(command).0,
+    };
+    names.retain(|name| ServiceName::new(name.as_str()).is_err() && !name.contains(['/', ':']));
+    if !names.is_empty()
+        && let Some(project) = current_if_readable()
+    {
+        names.into_iter().for_each(|name| *name = project.normalize(name));
+    }
+}
+
+/// As in Compose, a script may stop or remove a list of services of which only some are deployed.
+async fn skip_undeployed(command: &mut Command, options: &ConnectOptions) -> Result<(), Error> {
+    let (Command::Stop(Stop { targets, .. })
+    | Command::Restart(Restart { targets, .. })
+    | Command::Rm(Rm { targets, .. })) = command
+    else {
+        return Ok(());
+    };
+    let Some(project) = (targets.len() > 1).then(current_if_readable).flatten() else { return Ok(()) };
+    let (_, listed) = list_services(options).await?;
+    let is_known = |name: &str| {
+        listed.iter().any(|view| match &view.container {
+            Some(container) => container.name.as_str() == name,
+            None => view.id.name.as_str() == name || view.id.stack.as_str() == name,
+        })
+    };
+    let (skipped, kept): (Vec<String>, Vec<String>) =
+        targets.iter().cloned().partition(|name| project.services.contains_key(name) && !is_known(name));
+    if !skipped.is_empty() && !kept.is_empty() {
+        notice::note(&format!("not deployed, and therefore skipped: {}", skipped.join(", ")));
+        *targets = kept;
+    }
+    Ok(())
+}
+
+/// A script is only warned if the command moves a tag, or changes nothing, like a nightly backup of all stacks.
+fn script_policy(command: &Command) -> Script {
+    match command {
+        Command::Backup(_)
+        | Command::PortForward(_)
+        | Command::Commit(_)
+        | Command::Volume(Volume::Snapshot(_))
+        | Command::Image(Image::Tag { .. } | Image::Import { .. } | Image::Pull { .. }) => Script::Warned,
+        _ => Script::Refused,
+    }
+}
+
+/// Selects what the command changes, enters or removes. An apply has its own [`ownership::ApplyGuard`], and prunes and
+/// builds ask once they know their objects.
+fn changed_objects(command: &mut Command) -> Result<Option<wire::StackOwnersRequest>, Error> {
+    let mut request = wire::StackOwnersRequest::default();
+    match command {
+        Command::Rollback(args) if !args.dry_run => {
+            request = owners::by_stack(&stack_or_current(args.stack.as_deref())?)
+        }
+        // It freezes the stack's containers. A restore asks once it has read the archive.
+        Command::Backup(args) => request = owners::by_stack(&stack_or_current(args.stack.as_deref())?),
+        // An image may have the name of a stack.
+        Command::Run(args) if !args.build => {
+            request.services.push(args.service.clone());
+            request.volumes = plain::spec::writable_volumes(&args.settings)?;
+        }
+        Command::Create(args) => {
+            request.volumes = plain::spec::writable_volumes(&args.settings)?;
+            if request.volumes.is_empty() {
+                return Ok(None);
+            }
+        }
+        Command::Container(Container::Rm { containers, .. }) => request.containers.clone_from(containers),
+        Command::Rename(args) => request.containers.push(args.container.clone()),
+        Command::Rm(args) if args.targets.is_empty() => return Ok(None),
+        Command::Rm(args) => {
+            request.targets.clone_from(&args.targets);
+            if args.volumes {
+                request.removed_stacks.extend(args.targets.iter().map(|name| TargetName::stack(name).to_owned()));
+            }
+        }
+        Command::Commit(args) => {
+            request.targets.push(args.target.clone());
+            request.images.extend(args.image.clone());
+        }
+        Command::Image(Image::Rm { references, .. }) => request.images.clone_from(references),
+        Command::Image(
+            Image::Tag { name, .. } | Image::Import { name: Some(name), .. } | Image::Pull { reference: name, .. },
+        ) => request.images.push(name.clone()),
+        Command::Volume(
+            Volume::Rm(RemoveVolumes { names, .. })
+            | Volume::Revert(RevertVolume { names, .. })
+            | Volume::Adopt { names, .. },
+        ) => request.volumes.clone_from(names),
+        Command::Volume(
+            Volume::Move(MoveVolume { name, dry_run: false, .. })
+            | Volume::Import(ImportVolume { name, .. })
+            | Volume::Snapshot(SnapshotVolume { volume: name, .. }),
+        ) => request.volumes.push(name.clone()),
+        _ => match targets(command) {
+            (names, Change) => request.targets.extend(names.into_iter().map(|name| name.clone())),
+            (_, Read) => return Ok(None),
+        },
+    }
+    Ok(Some(request))
+}
+
+/// Adds the stack to the names that need it. Returns a warning for each other stack that a name means.
+async fn qualify(command: &mut Command, options: &ConnectOptions) -> Result<BTreeMap<String, String>, Error> {
+    // The name after `run` may be an image's, and it certainly is with options for images.
+    let is_run = matches!(command, Command::Run(_));
+    if matches!(command, Command::Run(args) if args.settings != Default::default()) {
+        return Ok(BTreeMap::new());
+    }
+    let is_removal = matches!(command, Command::Rm(_));
+    let ((mut names, access), mut warnings) = (targets(command), BTreeMap::new());
+    let current = current();
+    let is_in_project = !matches!(current, Ok(None));
+    names.retain(|name| !name.contains('/') && (is_in_project || name.contains(['-', '_'])));
+    if names.is_empty() {
+        return Ok(warnings);
+    }
+    let mut project = Project { outline: current.ok().flatten(), applied_stacks: Vec::new() };
+    let is_in_file = |name: &&mut String| {
+        project.outline.as_ref().is_some_and(|outline| outline.services.contains_key(service_name(name)))
+    };
+    let (client, listed) = match list_services(options).await {
+        Ok(listed) => listed,
+        Err(error) if names.iter().any(is_in_file) => return Err(error),
+        // The command reports this itself, or like `why` explains it.
+        Err(_) => return Ok(warnings),
+    };
+    let (containers, services): (Vec<_>, Vec<_>) = listed.into_iter().partition(|view| view.container.is_some());
+    let deployed: Vec<ServiceId> = services.into_iter().map(|view| view.id).collect();
+    if is_in_project
+        && project.stack(&deployed).is_none()
+        && let Some(directory) = outline::directory(&[], &compose_options())
+    {
+        let (id, _) = ownership::identify_project(&directory).await;
+        project.applied_stacks = owners::stacks_of_project(&client, &id).await?;
+    }
+    for name in names {
+        let service = service_name(name);
+        let container = containers
+            .iter()
+            .filter_map(|view| view.container.as_ref())
+            .find(|container| container.name.as_str() == *name);
+        let count = deployed.iter().filter(|id| id.name.as_str() == service).count();
+        let is_stack = deployed.iter().any(|id| id.stack.as_str() == *name);
+        if count == 0 && container.is_none() && !is_stack && !is_run {
+            if let Some(full) = names::from_docker_name(name, &deployed)
+                && !is_node(&client, name).await?
+            {
+                *name = full;
+            }
+            continue;
+        }
+        let meaning = if is_in_project { project.meaning(service, &deployed) } else { Meaning::AsTyped };
+        let is_other_stack = is_stack && project.stack(&deployed) != Some(name.as_str());
+        let is_file_service = project.outline.as_ref().is_some_and(|outline| outline.services.contains_key(service));
+        match (meaning, container) {
+            // `rm -v redis` in a project with that service must not delete the data of a stack named redis.
+            (Meaning::AsTyped | Meaning::NotDeployed { .. }, None)
+                if is_other_stack && is_file_service && access == Change && !is_run =>
+            {
+                return Err(Error::NotFound(format!(
+                    "this project's service {service} is not deployed: run `rctl apply`, or write {name}/ for the stack \
+                     of that name"
+                )));
+            }
+            // `rm` refuses a name that a plain container has too, because a wrong guess cannot be undone.
+            (Meaning::Own(_), Some(_)) if is_removal => {}
+            (Meaning::Own(id), _) if count > 1 || container.is_some() => *name = format!("{}/{name}", id.stack),
+            // `run` takes a service that is not deployed from the file.
+            (Meaning::NotDeployed { stack, .. }, _) if is_run => *name = format!("{stack}/{name}"),
+            (Meaning::NotDeployed { .. }, Some(container)) => *name = container.id.to_string(),
+            (Meaning::NotDeployed { other, .. }, None) if is_stack && count == 1 && other.stack.as_str() == *name => {}
+            (Meaning::NotDeployed { other, .. }, None) => {
+                return Err(Error::NotFound(format!(
+                    "this project's service {service} is not deployed: run `rctl apply`, or name another stack's \
+                     service in full, as in {other}"
+                )));
+            }
+            (Meaning::Other(id), None) if !is_stack && project.outline.is_none() && access == Change => {
+                return Err(Error::NotFound(format!(
+                    "{service} may be a service of this project, whose file cannot be parsed: correct what `rctl config` \
+                     reports, or name another stack's service in full, as in {id}"
+                )));
+            }
+            (Meaning::Other(id), None) if !is_stack => {
+                warnings.insert(id.stack.to_string(), format!("{service} means {id}, which is in another stack"));
+            }
+            _ => {}
+        }
+    }
+    Ok(warnings)
+}
+
+/// Includes the plain containers.
+async fn list_services(options: &ConnectOptions) -> Result<(Client, Vec<ServiceView>), Error> {
+    let client = roster_client::control(options).await?;
+    let listed = service_list::listed(&client, true).await?;
+    Ok((client, listed))
+}
+
+async fn is_node(client: &Client, name: &str) -> Result<bool, Error> {
+    let nodes: Vec<Node> = roster_client::all(roster_client::nodes(client).await?.nodes)?;
+    Ok(nodes.iter().any(|node| node.id.as_str() == name))
+}
+
+/// Returns whether the command lacked a target.
+async fn add_default(command: &mut Command, options: &ConnectOptions) -> Result<bool, Error> {
+    let default = async || default_target(current()?, options).await;
+    match command {
+        Command::Logs(Logs { targets, .. })
+        | Command::Top(Top { targets, .. })
+        | Command::Stop(Stop { targets, .. })
+        | Command::Start(Start { targets, .. })
+        | Command::Restart(Restart { targets, .. })
+            if targets.is_empty() =>
+        {
+            targets.push(default().await?)
+        }
+        Command::Why(args) if args.target.is_none() && args.files.is_empty() => args.target = Some(default().await?),
+        Command::Rm(args) if args.targets.is_empty() => args.targets = removable_services(args.stop, options).await?,
+        // As in Compose, the list is empty if the project is not deployed.
+        Command::Ps(args) if is_selected() && args.target.is_none() => {
+            let filter = format!("stack={}", stack_or_current(None)?);
+            args.listing.filter.push(filter.parse().map_err(|help: &str| Error::Usage(help.to_owned()))?);
+        }
+        Command::Stats(Stats { targets, nodes: false, .. }) if is_selected() && targets.is_empty() => {
+            targets.push(default().await?);
+        }
+        Command::Events(Events { target: target @ None, .. }) if is_selected() => *target = Some(default().await?),
+        Command::Ps(args) if args.compose && args.target.is_none() && current_if_readable().is_some() => {
+            match io::stdout().is_terminal() {
+                true => args.target = Some(default().await?),
+                false => notice::note("this lists all stacks; `rctl ps STACK` lists one"),
+            }
+        }
+        _ => return Ok(false),
+    }
+    Ok(true)
+}
+
+/// The project's stopped services, or all of them.
+async fn removable_services(with_running: bool, options: &ConnectOptions) -> Result<Vec<String>, Error> {
+    let stack = stack_or_current(None)?;
+    let services = service_list::listed(&roster_client::control(options).await?, false).await?;
+    let own = services.iter().filter(|view| view.id.stack.as_str() == stack && (with_running || view.stopped));
+    Ok(own.map(|view| view.id.to_string()).collect())
+}
+
+/// The stack that a command names, or else the project's.
+pub(crate) fn stack_or_current(named: Option<&str>) -> Result<String, Error> {
+    if let Some(stack) = named {
+        return Ok(stack.to_owned());
+    }
+    match current()? {
+        Some(project) => Ok(project.name.to_string()),
+        None => Err(Error::Usage("there is no Compose file here: name a STACK".to_owned())),
+    }
+}
+
+async fn default_target(project: Option<Outline>, options: &ConnectOptions) -> Result<String, Error> {
+    let Some(Outline { name, .. }) = project else {
+        return Err(Error::Usage(
+            "there is no Compose file here: name a TARGET, such as a stack or a service".to_owned(),
+        ));
+    };
+    let client = roster_client::control(options).await?;
+    let list = |filter| {
+        roster_client::services(&client, wire::ListServicesRequest { filter: Some(filter), containers: false })
+    };
+    match list(lookup::by_stack(Some(name.to_string()))).await {
+        Err(status) if status.code() == Code::NotFound => {
+            return Err(Error::NotFound(format!(
+                "this project, {name}, is not deployed: run `rctl apply`, or name a TARGET"
+            )));
+        }
+        listed => listed?,
+    };
+    // A service or container of the same name would take precedence.
+    let is_unique = list(lookup::by_service(name.as_str())).await.is_err_and(|status| status.code() == Code::NotFound);
+    Ok(if is_unique { name.to_string() } else { format!("{name}/") })
+}
+
+/// The arguments that may name a service or a replica.
+fn targets(command: &mut Command) -> (Vec<&mut String>, Access) {
+    match command {
+        Command::Logs(Logs { targets, .. })
+        | Command::Top(Top { targets, .. })
+        | Command::Stats(Stats { targets, nodes: false, .. }) => (targets.iter_mut().collect(), Read),
+        Command::Ps(Ps { target, .. })
+        | Command::Events(Events { target, .. })
+        | Command::Incidents(Incidents { target, .. }) => (target.iter_mut().collect(), Read),
+        Command::Why(args) if args.files.is_empty() && args.kind != Some(Kind::Node) => {
+            (args.target.iter_mut().collect(), Read)
+        }
+        Command::Inspect(args) if args.kind != Some(Kind::Node) => (vec![&mut args.target], Read),
+        Command::Diff(Diff { target, revisions: None, .. }) | Command::Export(Export { target, .. }) => {
+            (vec![target], Read)
+        }
+        Command::Rollout(Rollout::Status(args)) => (vec![&mut args.target.target], Read),
+        Command::Rollout(Rollout::Pause(args)) => (vec![&mut args.target], Change),
+        Command::Rollout(Rollout::Resume(args)) => (vec![&mut args.target.target], Change),
+        Command::Rollout(Rollout::Undo(args)) => (vec![&mut args.change.target.target], Change),
+        Command::Stop(Stop { targets, .. })
+        | Command::Start(Start { targets, .. })
+        | Command::Restart(Restart { targets, .. })
+        | Command::Kill(Kill { targets, .. })
+        | Command::Pause(Pause { targets })
+        | Command::Unpause(Unpause { targets })
+        | Command::Rm(Rm { targets, .. }) => (targets.iter_mut().collect(), Change),
+        Command::Exec(Exec { target, .. })
+        | Command::Attach(Attach { target, .. })
+        | Command::Debug(Debug { target, .. })
+        | Command::Commit(Commit { target, .. })
+        | Command::PortForward(PortForward { target, .. }) => (vec![target], Change),
+        Command::Fault(Fault::Kill(KillFault { target, daemon: None }) | Fault::Squeeze(Squeeze { target, .. })) => {
+            (vec![target], Change)
+        }
+        Command::Network(Network::Why { service, .. }) => (vec![service], Read),
+        Command::Rebalance(args) => (args.services.iter_mut().collect(), if args.dry_run { Read } else { Change }),
+        Command::Run(args) if !args.build => (vec![&mut args.service], Change),
+        Command::Scale(args) => (args.replicas.iter_mut().map(|(service, _)| service).collect(), Change),
+        Command::Cp(
+            Cp { source: Place::Inside { target, .. }, .. } | Cp { destination: Place::Inside { target, .. }, .. },
+        ) => (vec![target], Change),
+        _ => (Vec::new(), Read),
+    }
+}
