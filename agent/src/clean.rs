@@ -93,7 +93,7 @@ pub fn directories(run_dir: &Path, data_dir: &Path, purge: bool, left: &mut Left
             info!("the volumes and snapshots are kept in {}, for the next cluster of this host", volumes.display());
         }
     }
-    left.note("unmount the secrets and configs", secrets::unmount(run_dir));
+    left.note("unmount the secrets and configs", disk::unmount(&secrets::mount_point(run_dir)));
     remove(run_dir, &RUN, true, left);
 }
 

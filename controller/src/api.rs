@@ -1,4 +1,4 @@
-//! The controller's API for users and `rctl`: thin methods that validate, resolve names, and read or change the state.
+//! Users' calls for stacks, services, containers and nodes. They validate, resolve names, and read or change the state.
 //!
 //! Guarantees: every request is validated syntactically and semantically before it is proposed; every stream is
 //! bounded, ends when the controller stops, and returns an error when it cannot continue. Not here: authorisation,
@@ -53,21 +53,23 @@ use tracing::Instrument;
 
 use crate::{
     cluster::{Cluster, Requester},
-    images::resolve::{KnownImages, local_pins},
+    images::{
+        self,
+        resolve::{KnownImages, local_pins, refuse_missing_images},
+    },
     leader::incidents::Incidents,
     nodes::{broker::Broker, route_acks::RouteAcks},
     peers::Peers,
-    requests::{filter::Selection, redaction::Redaction},
+    requests::{filter::Selection, history, redaction::Redaction, refusals, validate},
     rpc::{
         forward::requester,
         pages::Pages,
+        reply::{self, Reply, ReplyStream, read},
         status::{invalid_id, malformed, not_read, retry_safe},
     },
     security::{auth::access_of, vault::Vault},
+    volumes::{self, api::VolumesApi},
 };
-
-/// Messages buffered per stream until the caller reads them.
-const STREAM_QUEUE: usize = 4;
 
 /// How long a node may be under maintenance.
 const MAINTENANCE: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(30 * 24 * 3600);
@@ -86,43 +88,10 @@ pub struct Api {
     pub(crate) route_acks: Arc<RouteAcks>,
     pub(crate) incidents: Arc<Incidents>,
     pub(crate) metric_history: Arc<crate::leader::metric_history::MetricHistory>,
-    pub(crate) volume_moves: Arc<crate::volumes::volume_moves::VolumeMoves>,
-    pub(crate) restores: Arc<crate::volumes::restores::Restores>,
-    pub(crate) snapshots: Arc<crate::volumes::snapshots::Snapshots>,
+    pub(crate) volumes: VolumesApi,
     /// Held by the watch that is building a message.
     pub(crate) watch_lock: Arc<Mutex<()>>,
     pub(crate) shutdown: CancellationToken,
-}
-
-type Reply<T> = Result<Response<T>, Status>;
-type ReplyStream<T> = ReceiverStream<Result<T, Status>>;
-
-impl Api {
-    /// A stream that `body` fills until it returns, the caller disconnects or the controller stops. An error ends the
-    /// stream.
-    fn stream<T, F>(&self, body: impl FnOnce(mpsc::Sender<Result<T, Status>>) -> F) -> Response<ReplyStream<T>>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<(), Status>> + Send + 'static,
-    {
-        let (replies, stream) = mpsc::channel(STREAM_QUEUE);
-        let body = body(replies.clone());
-        let shutdown = self.shutdown.clone();
-        let respond = async move {
-            let end = tokio::select! {
-                biased;
-                end = body => end,
-                () = replies.closed() => Ok(()),
-                () = shutdown.cancelled() => Err(retry_safe("the controller is stopping: try again")),
-            };
-            if let Err(status) = end {
-                // If this fails, the caller has already disconnected.
-                let _gone = replies.send(Err(status)).await;
-            }
-        };
-        tokio::spawn(respond.in_current_span());
-        Response::new(ReceiverStream::new(stream))
-    }
 }
 
 #[tonic::async_trait]
@@ -165,7 +134,7 @@ impl Control for Api {
             .plan_of(Arc::clone(&state), stack, request.prune, (found, inspection), request.choices, caller)
             .await?;
         if let Some(plan) = &mut response.plan {
-            volumes::anonymous::warn_of_earlier_data(&self.broker, &state, plan).await;
+            volumes::api::anonymous::warn_of_earlier_data(&self.broker, &state, plan).await;
         }
         Ok(Response::new(response))
     }
@@ -210,7 +179,13 @@ impl Control for Api {
         let change = async {
             match (with_data, again) {
                 (Some(earlier), Some(revision)) => {
-                    volumes::roll_back(self, requester, &wire::EarlierStack { revision, ..earlier }, command).await
+                    volumes::api::roll_back(
+                        &self.volumes,
+                        requester,
+                        &wire::EarlierStack { revision, ..earlier },
+                        command,
+                    )
+                    .await
                 }
                 _ => Ok(refusals::propose(&self.cluster, requester, command).await?.version),
             }
@@ -283,7 +258,7 @@ impl Control for Api {
         let wire::ListServicesRequest { filter, containers } = request.into_inner();
         let selection = selected(&state, filter)?;
         let (version, clock) = (state.version.0, self.cluster.clock(&state));
-        Ok(self.stream(async move |replies| {
+        Ok(reply::stream(&self.shutdown, async move |replies| {
             let pages = Pages::of(watch::services(&state, &selection, &clock, containers, redaction));
             let answers = pages.map(|services| wire::ListServicesResponse { services, version });
             pages::send(answers, replies).await
@@ -295,7 +270,7 @@ impl Control for Api {
         let request = request.into_inner();
         let selection = selected(&state, request.filter)?;
         let (version, clock) = (state.version.0, self.cluster.clock(&state));
-        Ok(self.stream(async move |replies| {
+        Ok(reply::stream(&self.shutdown, async move |replies| {
             let tasks = match request.all {
                 true => watch::all_tasks(&state, &selection, &clock),
                 false => watch::current_tasks(&state, &selection, &clock),
@@ -324,7 +299,7 @@ impl Control for Api {
         let peers = if is_stale(&request)? { None } else { self.peers.as_ref() };
         let mut connections = member_problems::node_connections(&self.cluster, peers, &state).await;
         let mut settling = placement::settling(&state, &self.cluster.clock(&state));
-        Ok(self.stream(async move |replies| {
+        Ok(reply::stream(&self.shutdown, async move |replies| {
             let (mut brake, mut faults) = (state.brake.as_ref().map(cluster::brake_to_wire), faults::reported(&state));
             let nodes = state.nodes.values().map(|node| wire::Node::from(node.as_ref().clone()));
             let answers = Pages::of(nodes).map(|nodes| {
@@ -397,7 +372,9 @@ impl Control for Api {
         let selection = selected(&state, request.filter)?;
         let after = Version(request.after);
         let lock = Arc::clone(&self.watch_lock);
-        Ok(self.stream(|replies| watch::follow(self.cluster.clone(), lock, selection, after, redaction, replies)))
+        Ok(reply::stream(&self.shutdown, |replies| {
+            watch::follow(self.cluster.clone(), lock, selection, after, redaction, replies)
+        }))
     }
 
     async fn events(&self, request: Request<wire::EventsRequest>) -> Reply<Self::EventsStream> {
@@ -414,7 +391,7 @@ impl Control for Api {
     async fn logs(&self, request: Request<wire::LogsRequest>) -> Reply<Self::LogsStream> {
         let (batches, request) = (request.get_ref().batches, request.into_inner());
         let logs = logs::Logs::new(self.cluster.clone(), self.broker.clone(), request)?;
-        let mut response = self.stream(|replies| logs.send(replies, batches));
+        let mut response = reply::stream(&self.shutdown, |replies| logs.send(replies, batches));
         response.metadata_mut().insert(call::LOG_HISTORY, 1.into());
         Ok(response)
     }
@@ -520,15 +497,8 @@ impl Api {
     }
 
     async fn change(&self, requester: Requester, command: Command) -> Reply<wire::ChangeResponse> {
-        let changed = refusals::propose(&self.cluster, requester, command).await?;
-        Ok(Response::new(wire::ChangeResponse { version: changed.version.0, notes: Vec::new() }))
+        refusals::change(&self.cluster, requester, command).await
     }
-}
-
-async fn refuse_missing_images(state: &ClusterState, broker: &Arc<Broker>, stack: &StackSpec) -> Result<(), Status> {
-    let specs =
-        stack.services.iter().map(|(name, spec)| (ServiceId::new(stack.name.clone(), name.clone()), &spec.task));
-    images::resolve::refuse_missing(state, broker, specs.collect()).await
 }
 
 /// Selects the current rules for applying a file or a revision. Log entries of earlier releases lack these flags.
@@ -537,23 +507,6 @@ fn add_apply_rules(found: &mut DataInventory, is_rollback: bool) {
     found.supports_convergence = true;
     found.supports_health_repairs = true;
     found.is_rollback = is_rollback;
-}
-
-/// The state to serve a read from: linearizable, unless the caller accepts a stale read.
-pub(crate) async fn read<T>(cluster: &Cluster, request: &Request<T>) -> Result<Arc<ClusterState>, Status> {
-    if is_stale(request)? { Ok(cluster.read()) } else { cluster.read_linearizable().await.map_err(not_read) }
-}
-
-pub(crate) fn is_stale<T>(request: &Request<T>) -> Result<bool, Status> {
-    match request.metadata().get(call::CONSISTENCY) {
-        None => Ok(false),
-        Some(value) if value.as_bytes() == call::STALE.as_bytes() => Ok(true),
-        Some(_) => Err(Status::invalid_argument(format!(
-            "{} is either {} or not given at all",
-            call::CONSISTENCY,
-            call::STALE
-        ))),
-    }
 }
 
 fn load(state: &ClusterState, node: &NodeId) -> wire::NodeLoad {

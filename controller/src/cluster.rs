@@ -4,6 +4,7 @@
 
 pub mod clocks;
 pub(crate) mod divergence;
+pub(crate) mod leadership;
 pub mod metrics;
 pub mod refusals;
 

@@ -38,23 +38,19 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::session::SessionTask;
 pub(crate) use self::{
-    images::{SearchLocks, direct::addresses as peer_addresses},
-    leader::Rounds,
-    lost_changes::InitialGenerations,
-    proposals::Proposals,
-    remote::Overviews,
+    images::SearchLocks, leader::Rounds, lost_changes::InitialGenerations, proposals::Proposals, remote::Overviews,
 };
-pub(crate) use crate::nodes::route_acks::RouteAcks;
-pub use crate::nodes::sessions::Sessions;
 use crate::{
     cluster::Cluster,
     leader::incidents::Incidents,
     nodes::{
         broker::{Broker, Part, Piece, Reply},
         liveness::Liveness,
+        route_acks::RouteAcks,
+        sessions::Sessions,
         usage::UsageStore,
     },
-    rpc::forward::Origin,
+    rpc::{forward::Origin, reply::not_cancelled},
     security::vault::Vault,
 };
 
@@ -180,14 +176,6 @@ impl Dispatch for Dispatcher {
             }
         }
     }
-}
-
-/// Await this before trusting the end of a caller's stream.
-///
-/// tonic reports a stream that its sender reset as a clean end. But a call whose stream was reset is dropped at its
-/// next await point, which this function provides.
-pub(crate) async fn not_cancelled() {
-    tokio::task::yield_now().await;
 }
 
 fn no_request(id: &str) -> Status {

@@ -28,6 +28,7 @@ use futures::{
 use roster_controller_core::state::ClusterState;
 use roster_model::{architecture::runs_any, id::NodeId, node::NodeState};
 use roster_proto::wire::{self, failure::Kind, load_image_request::Part, request::Request};
+use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
 use self::{
@@ -40,6 +41,14 @@ use crate::{
     requests::{filter::resolve_node, history::previous_images, validate::image_reference_allowed},
     rpc::reply::not_cancelled,
 };
+
+/// The gRPC services for builds and for the image library.
+#[derive(Clone, Debug)]
+pub(crate) struct ImagesApi {
+    pub(crate) cluster: Cluster,
+    pub(crate) broker: Arc<Broker>,
+    pub(crate) shutdown: CancellationToken,
+}
 
 /// Maximum chunk size when forwarding an archive.
 const CHUNK: usize = 256 * 1024;

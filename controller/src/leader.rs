@@ -1,4 +1,4 @@
-//! Leader-only work: the reconcile loop that plans and proposes, and the monitoring of the nodes' heartbeats.
+//! Leader-only work: the reconcile loop that plans and proposes, and the other loops that maintain services.
 //!
 //! Level-triggered: a state change, a wake-up time from the last plan, or gaining leadership only wakes the loop, which
 //! then plans against the whole state. While a plan is being persisted, changes accumulate and the next pass sees them
@@ -25,12 +25,15 @@ use roster_controller_core::state::{
     preparation::Preparation,
 };
 use roster_controller_planner::PlanCache;
-use roster_controller_raft::Leadership;
 use roster_util::{error::chain, task::blocking};
 use tokio::sync::watch;
 
 use crate::{
-    cluster::{ChangeError, Cluster, metrics::Metrics},
+    cluster::{
+        ChangeError, Cluster,
+        leadership::{Stopped, run_for_one_term},
+        metrics::Metrics,
+    },
     nodes::broker::Broker,
 };
 
@@ -48,9 +51,6 @@ pub struct Reconciler {
     /// The preparations that the latest plan waits for.
     preparations: watch::Sender<BTreeSet<Preparation>>,
 }
-
-/// The store stopped; there is nothing left to reconcile.
-struct Stopped;
 
 /// The result of a pass that left nothing to do.
 struct Settled {
@@ -166,39 +166,6 @@ fn log_change(state: &ClusterState, change: &Change) {
         }
         _ => {}
     }
-}
-
-/// Runs `duty` whenever this controller is the leader, until the store stops.
-async fn whenever_leading<F>(cluster: &Cluster, duty: impl Fn() -> F)
-where
-    F: Future<Output = Result<(), Stopped>>,
-{
-    let mut leadership = cluster.leadership();
-    while run_for_one_term(&mut leadership, duty()).await.is_ok() {}
-}
-
-/// Waits until this controller is the leader, then runs `duty` until it loses leadership. `duty` is not polled before
-/// that.
-async fn run_for_one_term(
-    leadership: &mut watch::Receiver<Leadership>,
-    duty: impl Future<Output = Result<(), Stopped>>,
-) -> Result<(), Stopped> {
-    await_leadership(leadership).await?;
-    tokio::select! {
-        biased;
-        lost = await_loss_of_leadership(leadership.clone()) => lost,
-        stopped = duty => stopped,
-    }
-}
-
-/// Returns once this controller is the leader.
-async fn await_leadership(leadership: &mut watch::Receiver<Leadership>) -> Result<(), Stopped> {
-    leadership.wait_for(|leadership| leadership.is_self).await.map(|_| ()).map_err(|_| Stopped)
-}
-
-/// Returns once this controller is no longer the leader.
-async fn await_loss_of_leadership(mut leadership: watch::Receiver<Leadership>) -> Result<(), Stopped> {
-    leadership.wait_for(|leadership| !leadership.is_self).await.map(|_| ()).map_err(|_| Stopped)
 }
 
 async fn sleep_until(moment: Option<Instant>) {

@@ -5,14 +5,18 @@
 //! This crate connects them to the network and the clock. [`run`] is the whole controller, so tests can start one in
 //! their own process, as `tests/server/harness.rs` does.
 //!
-//! * [`cluster`] is the handle on the replicated state, and [`peers`] the Raft transport between controllers.
-//! * `own_address` and `discovery` reconnect the cluster when hosts get new addresses.
-//! * [`listen`] and [`mod@serve`] accept calls. Each passes `auth`, and then [`forward`], which sends it on to the leader
-//!   if necessary.
-//! * [`api`] serves users, [`dispatch`] the agents' sessions, and `local` init, join, leave, restore and recovery.
-//! * [`leader`] plans and proposes changes, and monitors the nodes' heartbeats and load.
-//! * `identity` and `renewal` issue and renew certificates, and `vault` encrypts secrets and configs.
-//! * `errors` converts typed errors to gRPC statuses, and `scrape` serves Prometheus metrics.
+//! Each module uses only those below it in this list:
+//!
+//! * `server` accepts calls, and serves Prometheus metrics. Each call is authorised, and then forwarded to the leader if
+//!   necessary.
+//! * [`api`] serves users' calls for stacks and containers, and [`dispatch`] the agents' sessions.
+//! * [`leader`] plans and proposes changes, and scales services.
+//! * `volumes`, `images` and `membership` each have the API and the leader's work for their feature.
+//! * `nodes` monitors the nodes, and sends requests to their agents.
+//! * `requests` resolves names and validates specs.
+//! * `security` authorises calls, issues certificates, and encrypts secrets and configs.
+//! * [`peers`] is the Raft transport between controllers, and `rpc` has what all gRPC services share.
+//! * [`cluster`] is the handle on the replicated state, and [`host`] has the configuration and the data directory.
 //!
 //! Guarantees: every call is authorised, and every request is validated before it is proposed. A change is acknowledged
 //! only when a quorum has it on disk, and is applied once per request ID. Reads of the state are linearizable unless
@@ -43,7 +47,8 @@ use roster_util::task::blocking;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-pub use self::host::{data_dir::Step, listen::Listeners};
+pub use self::host::{host::data_dir::Step, listen::Listeners};
+use self::volumes::api::VolumesApi;
 use self::{
     api::Api,
     cluster::{Cluster, metrics::Metrics},
@@ -102,9 +107,9 @@ pub enum RunError {
     #[error(transparent)]
     Serve(#[from] ServeError),
     #[error(transparent)]
-    Home(#[from] data_dir::DataDirError),
+    Home(#[from] host::data_dir::DataDirError),
     #[error(transparent)]
-    Found(#[from] local::BootstrapError),
+    Found(#[from] membership::local::BootstrapError),
     #[error("{0} contains no controller id: it is not a controller's identity")]
     NoPeer(std::path::PathBuf),
     #[error("the controller's identity cannot be used")]
@@ -118,7 +123,7 @@ pub enum RunError {
 impl From<OpenError> for RunError {
     fn from(error: OpenError) -> Self {
         if let OpenError::Damaged { dir, damage } = &error
-            && let Some(backup) = data_dir::last_backup(dir)
+            && let Some(backup) = host::data_dir::last_backup(dir)
         {
             return Self::Damaged {
                 dir: dir.components().as_path().display().to_string(),
@@ -335,8 +340,8 @@ fn start_peers(
 
 /// If the store belongs to a cluster but this controller has no identity, signs one. Returns whether it did.
 fn take_identity(home: &DataDirectory, cluster: &Cluster) -> Result<bool, RunError> {
-    let Some(identity) = local::own_identity(&cluster.read(), cluster.me())? else { return Ok(false) };
-    home.identity().save(&identity).map_err(data_dir::DataDirError::from)?;
+    let Some(identity) = membership::local::own_identity(&cluster.read(), cluster.me())? else { return Ok(false) };
+    home.identity().save(&identity).map_err(host::data_dir::DataDirError::from)?;
     Ok(true)
 }
 
@@ -370,17 +375,23 @@ async fn serve(
     let vault = Vault::new(keys.clone(), cluster.clone(), peers.clone());
     let route_acks: Arc<RouteAcks> = Arc::default();
     let incidents = Arc::new(Incidents::new(cluster.clone(), liveness.clone()));
-    let volume_moves = Arc::new(leader::volume_moves::VolumeMoves::new(cluster.clone(), broker.clone()));
-    let restores = Arc::new(leader::restores::Restores::new(cluster.clone(), broker.clone(), volume_moves.clone()));
-    let volume_copies = leader::volume_copies::run(cluster.clone(), broker.clone());
-    let found_copies = leader::found_copies::run(cluster.clone(), broker.clone());
-    let snapshots = Arc::new(leader::snapshots::Snapshots::new(cluster.clone(), broker.clone(), config.copy_interval));
+    let volume_moves = Arc::new(volumes::volume_moves::VolumeMoves::new(cluster.clone(), broker.clone()));
+    let restores = Arc::new(volumes::restores::Restores::new(cluster.clone(), broker.clone(), volume_moves.clone()));
+    let volume_copies = volumes::volume_copies::run(cluster.clone(), broker.clone());
+    let found_copies = volumes::found_copies::run(cluster.clone(), broker.clone());
+    let snapshots = Arc::new(volumes::snapshots::Snapshots::new(cluster.clone(), broker.clone(), config.copy_interval));
     let metric_history: Arc<MetricHistory> = Arc::default();
-    let api = Api {
-        metric_history: metric_history.clone(),
+    let volumes = VolumesApi {
+        cluster: cluster.clone(),
+        broker: broker.clone(),
         volume_moves: volume_moves.clone(),
         restores: restores.clone(),
         snapshots: snapshots.clone(),
+        shutdown: stopping.clone(),
+    };
+    let api = Api {
+        metric_history: metric_history.clone(),
+        volumes,
         peers: peers.clone(),
         cluster: cluster.clone(),
         broker: broker.clone(),
@@ -392,8 +403,8 @@ async fn serve(
     };
     let faults = Faults::new(cluster.clone(), broker.clone());
     let reconciler = Reconciler::new(cluster.clone(), broker.clone(), metrics.clone());
-    let data = leader::data::Data::new(cluster.clone(), broker.clone());
-    let written_volumes = leader::written_volumes::run(cluster.clone(), broker.clone());
+    let data = volumes::data::Data::new(cluster.clone(), broker.clone());
+    let written_volumes = volumes::written_volumes::run(cluster.clone(), broker.clone());
     let certificates =
         leader::certificates::run(cluster.clone(), vault.clone(), route_acks.clone(), config.orders_certificates);
     let deletions = leader::containers::run(cluster.clone(), broker.clone());
@@ -452,7 +463,7 @@ async fn serve(
     servers.spawn(until_stopped(Box::pin(initial_generations.record(cluster.clone()))));
 
     servers.spawn(until_stopped(Box::pin(reconciler.run())));
-    let backups = leader::backups::run(cluster.clone(), vault.clone(), config.home().backups());
+    let backups = membership::backups::run(cluster.clone(), vault.clone(), config.home().backups());
     servers.spawn(until_stopped(Box::pin(backups)));
     servers.spawn(until_stopped(Box::pin(certificates)));
     servers.spawn(until_stopped(Box::pin(vault.keep())));
@@ -474,7 +485,7 @@ async fn serve(
     servers.spawn(until_stopped(Box::pin(async move { liveness.monitor_nodes(&watched).await })));
     if let Some(peers) = peers {
         let (followed, file) = (peers.clone(), config.home().interface_file());
-        servers.spawn(until_stopped(Box::pin(async move { own_address::follow(&followed, &file).await })));
+        servers.spawn(until_stopped(Box::pin(async move { membership::own_address::follow(&followed, &file).await })));
         if let Some(discovery) = Discovery::new(config, cluster.clone(), peers.clone()) {
             servers.spawn(until_stopped(Box::pin(discovery.run())));
         }
@@ -489,7 +500,7 @@ async fn serve(
         match own {
             Some(own) => {
                 let connections = Connections::default();
-                let fresh = renewal::run_renewal(own.clone(), cluster.clone(), connections.clone());
+                let fresh = security::renewal::run_renewal(own.clone(), cluster.clone(), connections.clone());
                 servers.spawn(until_stopped(Box::pin(fresh)));
                 let cluster = cluster.clone();
                 servers.spawn(async move { Ok(services.on_tls(tcp, own, connections, cluster, token).await?) });

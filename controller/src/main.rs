@@ -12,7 +12,11 @@ use nix::sys::{
     prctl,
     resource::{Resource, getrlimit, setrlimit},
 };
-use roster_controller::{Listeners, RunError, config::Config, listen::ListenError, run, telemetry};
+use roster_controller::{
+    Listeners, RunError,
+    host::{config::Config, listen::ListenError, telemetry},
+    run,
+};
 use roster_util::{
     error,
     exit_reason::{self, ExitReason},

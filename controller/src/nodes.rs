@@ -1,5 +1,6 @@
 //! What the leader knows about the nodes, and how it sends requests to their agents.
 
+pub(crate) mod addresses;
 pub(crate) mod broker;
 pub(crate) mod liveness;
 pub(crate) mod node_history;

@@ -2,4 +2,5 @@
 
 pub mod forward;
 pub(crate) mod pages;
+pub(crate) mod reply;
 pub mod status;

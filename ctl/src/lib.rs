@@ -3,9 +3,9 @@
 //! * [`cli`] defines the arguments, the help, and the aliases for Docker's and kubectl's commands.
 //! * [`commands`] has one module per command. Each calls the controller, waits if required, and prints the result.
 //! * [`render`] formats results as text. It is pure: the time and the terminal's width are arguments.
-//! * [`build`] sends build contexts and shows a build's progress, and [`complete`] implements shell completion.
-//! * The private modules have what several commands share, such as [`converge`], which waits for a change, [`targets`]
-//!   and [`ownership`], which check what a command acts on, and [`live`], which connects to a container.
+//! * [`complete`] implements shell completion, and [`converge`] waits for a change.
+//! * What several commands share is grouped by topic: [`project`], [`containers`], [`images`], [`volumes`], [`nodes`]
+//!   and [`console`].
 //!
 //! What another front end would also need is in libraries: `roster-compose` reads Compose files, `roster-client`
 //! connects to the controllers, and `roster-views` defines the JSON and YAML output. `roster-ctl-setup`,

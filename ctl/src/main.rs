@@ -8,7 +8,8 @@ use nix::{
 };
 use rctl::{
     cli::{self, Color, Command},
-    commands, complete, local_daemons,
+    commands, complete,
+    nodes::local_daemons,
 };
 use roster_ctl_common::{screen, terminal};
 use tokio::runtime::Runtime;

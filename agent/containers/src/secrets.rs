@@ -25,8 +25,6 @@ use roster_model::{
 use roster_util::atomic::{self, Durability};
 use tokio::sync::watch;
 
-use crate::linux::disk;
-
 /// Subdirectory of the run directory.
 const DIR: &str = "files";
 
@@ -49,7 +47,7 @@ pub enum FilesError {
 
 impl Files {
     pub fn new(run_dir: &Path) -> Self {
-        Self { dir: run_dir.join(DIR), contents: Mutex::default(), came: watch::Sender::default() }
+        Self { dir: mount_point(run_dir), contents: Mutex::default(), came: watch::Sender::default() }
     }
 
     /// Stores content received from the controller.
@@ -121,9 +119,9 @@ impl Files {
     }
 }
 
-/// Unmounts the tmpfs. Call this before deleting the run directory.
-pub fn unmount(run_dir: &Path) -> io::Result<()> {
-    disk::unmount(&run_dir.join(DIR))
+/// Where the tmpfs is mounted. Unmount it before deleting the run directory.
+pub fn mount_point(run_dir: &Path) -> PathBuf {
+    run_dir.join(DIR)
 }
 
 /// Writes the file atomically.

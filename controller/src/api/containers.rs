@@ -31,7 +31,7 @@ use crate::{
     requests::{filter::Selection, redaction::Redaction, refusals},
     rpc::{
         forward::requester,
-        reply::{Reply, ReplyStream, read},
+        reply::{self, Reply, ReplyStream, read},
     },
 };
 
@@ -74,14 +74,14 @@ impl Containers for Api {
         let wire::DiffRequest { target, failed } = request.into_inner();
         let task = self.with_files(&target, failed).await?;
         let broker = self.broker.clone();
-        Ok(self.stream(|replies| files::diff(broker, task, replies)))
+        Ok(reply::stream(&self.shutdown, |replies| files::diff(broker, task, replies)))
     }
 
     async fn export(&self, request: Request<wire::ExportRequest>) -> Reply<Self::ExportStream> {
         let wire::ExportRequest { target, failed } = request.into_inner();
         let task = self.with_files(&target, failed).await?;
         let broker = self.broker.clone();
-        Ok(self.stream(|replies| files::export(broker, task, replies)))
+        Ok(reply::stream(&self.shutdown, |replies| files::export(broker, task, replies)))
     }
 
     async fn commit(&self, request: Request<wire::CommitRequest>) -> Reply<wire::CommitResponse> {
@@ -93,7 +93,7 @@ impl Containers for Api {
     async fn top(&self, request: Request<wire::TopRequest>) -> Reply<Self::TopStream> {
         let tasks = targets::running(&self.cluster.read(), &request.get_ref().targets)?;
         let (broker, redaction) = (self.broker.clone(), Redaction::for_caller(request.extensions()));
-        Ok(self.stream(|replies| top::send(broker, tasks, redaction, replies)))
+        Ok(reply::stream(&self.shutdown, |replies| top::send(broker, tasks, redaction, replies)))
     }
 
     async fn stats(&self, request: Request<wire::StatsRequest>) -> Reply<wire::StatsResponse> {
@@ -114,7 +114,7 @@ impl Containers for Api {
         let selection = Selection::resolve(&state, &filter.unwrap_or_default())?;
         let services = Vec::from_iter(state.services.keys().filter(|id| selection.has_service(id)).cloned());
         let range = since.map(|since| since..=until.unwrap_or(u64::MAX));
-        Ok(self.stream(async move |replies| {
+        Ok(reply::stream(&self.shutdown, async move |replies| {
             for service in services {
                 let Some(metrics) = history.read(&service, range.as_ref()) else { continue };
                 if replies.send(Ok(metrics)).await.is_err() {

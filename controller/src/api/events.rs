@@ -21,7 +21,7 @@ use super::Api;
 use crate::{
     requests::filter::Selection,
     rpc::{
-        reply::{Reply, ReplyStream, is_stale, read},
+        reply::{self, Reply, ReplyStream, is_stale, read},
         status::retry_safe,
     },
 };
@@ -50,8 +50,8 @@ pub(super) async fn asked(api: &Api, request: Request<wire::EventsRequest>) -> R
     let query = Query { selection, after, since, until, search: search.to_lowercase(), severity };
     let forgotten = state.forgotten_events().at;
     let mut events = match is_summary {
-        true => api.stream(|replies| summarise(state, query, Summary::new(group, limit), replies)),
-        false => api.stream(|replies| send(api.cluster.watch(), query, follow, replies)),
+        true => reply::stream(&api.shutdown, |replies| summarise(state, query, Summary::new(group, limit), replies)),
+        false => reply::stream(&api.shutdown, |replies| send(api.cluster.watch(), query, follow, replies)),
     };
     if forgotten > Timestamp(0) {
         events.metadata_mut().insert(call::FORGOTTEN, forgotten.0.into());

@@ -29,7 +29,7 @@ use crate::{
     rpc::{
         forward::Origin,
         pages::{self, Pages},
-        reply::{Reply, ReplyStream, read},
+        reply::{self, Reply, ReplyStream, read},
         status::{invalid_id, not_read, retry_safe},
     },
     security::auth::access_of,
@@ -72,7 +72,7 @@ impl Inventory for Api {
     async fn follow(&self, request: Request<wire::FollowInventoryRequest>) -> Reply<Self::FollowStream> {
         read(&self.cluster, &request).await?;
         let (cluster, redaction) = (self.cluster.clone(), Redaction::for_caller(request.extensions()));
-        Ok(self.stream(async move |replies| {
+        Ok(reply::stream(&self.shutdown, async move |replies| {
             tokio::select! {
                 ended = send_changes(&cluster, redaction, replies) => ended,
                 status = cut_off(&cluster) => Err(status),

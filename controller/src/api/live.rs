@@ -28,7 +28,7 @@ use crate::{
     nodes::broker::{Answer, Part, Upload},
     rpc::{
         forward::Origin,
-        reply::{Reply, ReplyStream},
+        reply::{self, Reply, ReplyStream},
     },
 };
 
@@ -74,7 +74,7 @@ impl Live for Api {
             failure,
             terminal: state.task_spec(&task).is_some_and(|spec| spec.tty),
         };
-        Ok(self.stream(|replies| async move {
+        Ok(reply::stream(&self.shutdown, |replies| async move {
             let reported = replies.send(Ok(response(live_response::Part::Target(target)))).await;
             if reported.is_err() {
                 return Ok(());

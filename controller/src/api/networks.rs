@@ -11,7 +11,7 @@ use crate::{
     rpc::{
         forward::requester,
         pages::{self, Pages},
-        reply::{Reply, ReplyStream, read},
+        reply::{self, Reply, ReplyStream, read},
         status::{invalid_id, malformed},
     },
 };
@@ -23,7 +23,7 @@ impl Networks for Api {
     async fn list(&self, request: Request<wire::ListNetworksRequest>) -> Reply<Self::ListStream> {
         let state = read(&self.cluster, &request).await?;
         let mut behind: Vec<String> = self.route_acks.behind().into_iter().map(Into::into).collect();
-        Ok(self.stream(async move |replies| {
+        Ok(reply::stream(&self.shutdown, async move |replies| {
             let version = state.version.0;
             let networks = state.networks.values().map(|network| state.network_info(network).into());
             // Send `behind` only with the first page, because the client merges the pages.

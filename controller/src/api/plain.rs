@@ -281,21 +281,10 @@ pub(super) async fn stopped(api: &Api, state: &ClusterState, name: &str) -> Resu
         let words = format!("{name} is on node {node}, but the data of its volume {} is on another", volume.name);
         return Err(Status::failed_precondition(words));
     }
-    request(&api.broker, node, container_request::Request::Prepare(Box::new(assignment.into()))).await?;
+    api.broker.run_container_request(node, container_request::Request::Prepare(Box::new(assignment.into()))).await?;
     // The node has created the volumes, and files may now be copied into them.
     for volume in volumes.iter().filter(|volume| volume.nodes.get(node) != Some(&Hold::Filled)) {
         api.cluster.change(Command::FillVolume { volume: volume.name.clone(), node: node.clone() }).await?;
     }
     Ok(Some(Arc::new(task)))
-}
-
-/// Sends a request whose response has no content, and waits for its end.
-pub(crate) async fn request(
-    broker: &Arc<Broker>,
-    node: &NodeId,
-    request: container_request::Request,
-) -> Result<(), Status> {
-    let mut answer = targets::ask(broker, node, request).await?;
-    answer.next_container().await.transpose()?;
-    Ok(())
 }

@@ -1,7 +1,7 @@
 //! The encryption key for secrets and configs. Only it decrypts what it encrypted, and without it a revision reveals
 //! nothing about the content.
 
-use std::fmt;
+use std::{fmt, path::PathBuf};
 
 use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey},
@@ -12,7 +12,15 @@ use roster_model::spec::{Content, FileId, Sealed};
 use roster_util::task::blocking;
 use zeroize::Zeroizing;
 
-use crate::{host::data_dir::DataDirectory, security::vault::VaultError};
+use crate::host::data_dir::{DataDirError, DataDirectory};
+
+#[derive(Debug, thiserror::Error)]
+pub enum KeyFileError {
+    #[error(transparent)]
+    Home(#[from] DataDirError),
+    #[error("{0} is damaged: remove it, and the controller gets another copy from the others")]
+    Damaged(PathBuf),
+}
 
 const LENGTH: usize = 32;
 /// Length of revisions and key ids, in bytes.
@@ -106,7 +114,7 @@ impl KeyFiles {
         Self(home)
     }
 
-    pub(crate) async fn load(&self, id: &str) -> Result<Option<Key>, VaultError> {
+    pub(crate) async fn load(&self, id: &str) -> Result<Option<Key>, KeyFileError> {
         if !is_id(id) {
             return Ok(None);
         }
@@ -114,17 +122,17 @@ impl KeyFiles {
         let read = blocking(move || home.read_key(&name)).await;
         let Some(bytes) = read? else { return Ok(None) };
         let key = Key::from_bytes(&bytes).filter(|key| key.id() == id);
-        key.map(Some).ok_or_else(|| VaultError::Damaged(self.0.key(id)))
+        key.map(Some).ok_or_else(|| KeyFileError::Damaged(self.0.key(id)))
     }
 
-    pub(crate) async fn save(&self, key: &Key) -> Result<(), VaultError> {
+    pub(crate) async fn save(&self, key: &Key) -> Result<(), KeyFileError> {
         let (home, key) = (self.0.clone(), key.clone());
         let written = blocking(move || home.write_key(&key.id(), key.bytes())).await;
         Ok(written?)
     }
 
     /// Stores the key that another controller sent, if any, and returns the key that it requested.
-    pub(crate) async fn exchange(&self, id: &str, brought: Option<&[u8]>) -> Result<Option<Key>, VaultError> {
+    pub(crate) async fn exchange(&self, id: &str, brought: Option<&[u8]>) -> Result<Option<Key>, KeyFileError> {
         if let Some(key) = brought.and_then(Key::from_bytes).filter(|key| key.id() == id) {
             self.save(&key).await?;
         }

@@ -21,12 +21,12 @@ use super::{
     share::{self, Reach, Shared, Sharing, weight},
 };
 use crate::{
-    api::Api,
+    images::ImagesApi,
     nodes::broker::{Answer, AskErrors, NodeRequestError, Part, Upload},
     requests::validate::image_reference_allowed,
     rpc::{
         forward::requester,
-        reply::{Reply as Answered, ReplyStream},
+        reply::{self, Reply as Answered, ReplyStream},
     },
 };
 
@@ -38,7 +38,7 @@ const MAX_SECRETS: usize = 1 << 20;
 type Replies = mpsc::Sender<Result<wire::BuildResponse, Status>>;
 
 #[tonic::async_trait]
-impl Builds for Api {
+impl Builds for ImagesApi {
     type BuildStream = ReplyStream<wire::BuildResponse>;
 
     async fn build(&self, request: Request<Streaming<wire::BuildRequest>>) -> Answered<Self::BuildStream> {
@@ -58,7 +58,7 @@ impl Builds for Api {
         tracing::info!(caller = %requester.name(), %node, names = ?order.names, "building an image");
         let (cluster, broker, reach) = (self.cluster.clone(), self.broker.clone(), Reach::of(begin.on_demand));
         let is_for_service = begin.is_for_service;
-        Ok(self.stream(|replies| async move {
+        Ok(reply::stream(&self.shutdown, |replies| async move {
             if replies.send(Ok(reply(Reply::Node(node.to_string())))).await.is_err() {
                 return Ok(());
             }
@@ -94,7 +94,7 @@ impl Builds for Api {
     }
 }
 
-impl Api {
+impl ImagesApi {
     /// Starts the build on the first node that accepts it. A node that has just failed stays Ready for a few seconds.
     async fn begin_build(&self, nodes: &[NodeId], order: &wire::BuildOrder) -> Result<(Answer, Upload), Status> {
         let mut unreachable = Vec::new();

@@ -10,19 +10,19 @@ use super::{
     share::{self, Reach, Shared, Sharing},
 };
 use crate::{
-    api::Api,
     cluster::Requester,
+    images::ImagesApi,
     nodes::broker::{AskErrors, NodeRequestError, Part},
     requests::{filter::resolve_node, redaction::Redaction, validate::image_reference_allowed},
     rpc::{
         forward::requester,
-        reply::{Reply, ReplyStream},
+        reply::{self, Reply, ReplyStream},
     },
     security::auth::access_of,
 };
 
 #[tonic::async_trait]
-impl Library for Api {
+impl Library for ImagesApi {
     type SaveStream = ReplyStream<wire::ImageArchive>;
     type PushStream = ReplyStream<wire::ImagePushed>;
 
@@ -84,7 +84,7 @@ impl Library for Api {
         let (node, _) = self.found(&reference, &node).await?;
         let save = wire::ImageSave { reference, base: String::new(), to_node: false, present: Vec::new() };
         let mut archive = self.broker.request(&node, AgentRequest::ImageSave(save)).await?;
-        Ok(self.stream(|replies| async move {
+        Ok(reply::stream(&self.shutdown, |replies| async move {
             while let Some(part) = archive.next().await {
                 let Part::Archive(data) = part? else {
                     return Err(Status::internal(format!("node {} sent an unexpected response", archive.node())));
@@ -101,7 +101,7 @@ impl Library for Api {
         let push = request.into_inner();
         let node = self.pusher(&push.reference, &push.node).await?;
         let mut answer = self.broker.request(&node, AgentRequest::ImagePush(push)).await?;
-        Ok(self.stream(|replies| async move {
+        Ok(reply::stream(&self.shutdown, |replies| async move {
             while let Some(part) = answer.next().await {
                 let Part::Pushed(pushed) = part? else {
                     return Err(Status::internal(format!("node {} sent an unexpected response", answer.node())));
@@ -163,7 +163,7 @@ impl Library for Api {
     }
 }
 
-impl Api {
+impl ImagesApi {
     async fn prune_on(
         &self,
         requester: Requester,

@@ -497,6 +497,17 @@ pub(super) fn able(state: &ClusterState) -> Vec<&NodeId> {
     state.nodes.values().filter(|node| node.state == NodeState::Ready).map(|node| &node.id).collect()
 }
 
+/// Like [`refuse_missing`], for all services of a stack.
+pub(crate) async fn refuse_missing_images(
+    state: &ClusterState,
+    broker: &Arc<Broker>,
+    stack: &StackSpec,
+) -> Result<(), Status> {
+    let specs =
+        stack.services.iter().map(|(name, spec)| (ServiceId::new(stack.name.clone(), name.clone()), &spec.task));
+    refuse_missing(state, broker, specs.collect()).await
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

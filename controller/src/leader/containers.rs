@@ -22,7 +22,6 @@ use roster_util::error::chain;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    api::plain,
     cluster::{
         Cluster,
         leadership::{Stopped, whenever_leading},
@@ -93,10 +92,10 @@ async fn delete_files(
     }
     let volumes = container.remove_volumes && !are_anonymous_volumes_in_use(state, id);
     let request = Request::Delete(wire::DeleteContainer { service: id.to_string(), volumes });
-    match timeout(REQUEST_TIMEOUT, plain::request(broker, &container.node, request)).await {
-        Ok(Ok(_)) => Some(id.clone()),
-        Ok(Err(status)) => {
-            tracing::debug!(container = %container.name, "not deleted yet: {}", status.message());
+    match timeout(REQUEST_TIMEOUT, broker.run_container_request(&container.node, request)).await {
+        Ok(Ok(())) => Some(id.clone()),
+        Ok(Err(error)) => {
+            tracing::debug!(container = %container.name, "not deleted yet: {error}");
             None
         }
         Err(_timed_out) => None,

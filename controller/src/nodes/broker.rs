@@ -188,6 +188,16 @@ impl Broker {
         self.open_request(node, request, None).await
     }
 
+    /// Sends a container request whose response has no content, and waits for its end.
+    pub async fn run_container_request(
+        self: &Arc<Self>,
+        node: &NodeId,
+        request: wire::container_request::Request,
+    ) -> Result<(), NodeRequestError> {
+        let request = wire::request::Request::Container(wire::ContainerRequest { request: Some(request) });
+        self.request(node, request).await?.next_container().await.transpose().map(drop)
+    }
+
     /// A request whose data the agent fetches while the caller sends it.
     pub async fn request_with_upload(
         self: &Arc<Self>,

@@ -6,11 +6,12 @@ use roster_controller_core::state::{
 };
 use roster_model::id::ServiceId;
 use roster_proto::call;
-use tonic::Status;
+use roster_proto::wire;
+use tonic::{Response, Status};
 
 use crate::{
     cluster::{ChangeError, Changed, Cluster, Requester},
-    rpc::status::refused,
+    rpc::{reply::Reply, status::refused},
 };
 
 /// Like [`Cluster::change_for`], with the refusals of [`refused_for`].
@@ -61,4 +62,10 @@ fn foreign<'a>(state: &'a ClusterState, caller: &str, refusal: &CommandError) ->
         CommandError::FileInUse { file, service } => used_by(format!("the {file}"), service),
         _ => None,
     }
+}
+
+/// Like [`propose`], for a call whose response has only the new version.
+pub(crate) async fn change(cluster: &Cluster, requester: Requester, command: Command) -> Reply<wire::ChangeResponse> {
+    let changed = propose(cluster, requester, command).await?;
+    Ok(Response::new(wire::ChangeResponse { version: changed.version.0, notes: Vec::new() }))
 }

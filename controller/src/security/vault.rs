@@ -24,7 +24,7 @@ use tokio::sync::Mutex;
 pub(crate) use crate::host::key::Key;
 use crate::{
     cluster::{ChangeError, Cluster},
-    host::{data_dir::DataDirError, key::KeyFiles},
+    host::key::{KeyFileError, KeyFiles},
     peers::Peers,
 };
 
@@ -34,9 +34,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 #[derive(Debug, thiserror::Error)]
 pub enum VaultError {
     #[error(transparent)]
-    Home(#[from] DataDirError),
-    #[error("{0} is damaged: remove it, and the controller gets another copy from the others")]
-    Damaged(PathBuf),
+    KeyFile(#[from] KeyFileError),
     #[error(
         "no controller that answers has the encryption key for secrets and configs ({0}): start the others, or \
          restore keys/ in the data directory of one"

@@ -12,6 +12,7 @@ use tonic::{Code, Status};
 use crate::{
     api::live::TargetError,
     cluster::ChangeError,
+    host::key::KeyFileError,
     membership::local::{BootstrapError, LocalError},
     nodes::broker::{AskErrors, NodeRequestError},
     peers::IncomingError,
@@ -26,9 +27,15 @@ impl From<VaultError> for Status {
             VaultError::Change(error) => error.into(),
             VaultError::Read(error) => not_read(error),
             VaultError::NoKey(_) | VaultError::TooFew { .. } | VaultError::Stopping => retry_safe(chain(&error)),
-            VaultError::Home(_) | VaultError::Damaged(_) | VaultError::Sealed(_) => Status::data_loss(chain(&error)),
+            VaultError::KeyFile(_) | VaultError::Sealed(_) => Status::data_loss(chain(&error)),
             VaultError::Cipher => Status::internal(chain(&error)),
         }
+    }
+}
+
+impl From<KeyFileError> for Status {
+    fn from(error: KeyFileError) -> Self {
+        VaultError::from(error).into()
     }
 }
 

@@ -30,16 +30,18 @@ use roster_model::{
 use roster_proto::wire::{
     self, import_order::Mode, volume_answer::Answer, volume_request::Request as Asked, volumes_server::Volumes,
 };
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 pub(crate) use self::restores::roll_back;
+use super::{restores::Restores, snapshots::Snapshots, volume_moves::VolumeMoves};
 use crate::{
-    api::Api,
+    cluster::Cluster,
     nodes::broker::{AskErrors, Broker, NodeRequestError},
     requests::{redaction::Redaction, refusals, validate::validated_volume},
     rpc::{
         forward::requester,
-        reply::{Reply, ReplyStream},
+        reply::{self, Reply, ReplyStream},
         status::invalid_id,
     },
     volumes::{
@@ -48,8 +50,19 @@ use crate::{
     },
 };
 
+/// The gRPC service.
+#[derive(Clone, Debug)]
+pub(crate) struct VolumesApi {
+    pub(crate) cluster: Cluster,
+    pub(crate) broker: Arc<Broker>,
+    pub(crate) volume_moves: Arc<VolumeMoves>,
+    pub(crate) restores: Arc<Restores>,
+    pub(crate) snapshots: Arc<Snapshots>,
+    pub(crate) shutdown: CancellationToken,
+}
+
 #[tonic::async_trait]
-impl Volumes for Api {
+impl Volumes for VolumesApi {
     type BackupDataStream = ReplyStream<wire::BackupDataResponse>;
     type ExportStream = ReplyStream<wire::ExportVolumeResponse>;
     type ProjectFilesStream = ReplyStream<wire::ProjectFilesResponse>;
@@ -78,7 +91,7 @@ impl Volumes for Api {
         let volume = VolumeName::new(name).map_err(invalid_id)?;
         let spec = VolumeSpec { external: false, ..spec.unwrap_or_default().into() };
         validated_volume(&volume, &spec).map_err(Status::invalid_argument)?;
-        self.change(requester, Command::CreateVolume { volume, spec }).await
+        refusals::change(&self.cluster, requester, Command::CreateVolume { volume, spec }).await
     }
 
     async fn remove(&self, request: Request<wire::RemoveVolumesRequest>) -> Reply<wire::RemoveVolumesResponse> {
@@ -176,12 +189,17 @@ impl Volumes for Api {
         let requester = requester(&request)?;
         let name = VolumeName::new(request.into_inner().name).map_err(invalid_id)?;
         let command = moves::cancellation(&self.cluster.read(), &name)?;
-        self.change(requester, command).await
+        refusals::change(&self.cluster, requester, command).await
     }
 
     async fn adopt(&self, request: Request<wire::AdoptVolumeRequest>) -> Reply<wire::ChangeResponse> {
         let requester = requester(&request)?;
-        self.change(requester, adopt::command(&self.cluster.read(), &self.broker, request.into_inner()).await?).await
+        refusals::change(
+            &self.cluster,
+            requester,
+            adopt::command(&self.cluster.read(), &self.broker, request.into_inner()).await?,
+        )
+        .await
     }
 
     async fn snapshot(&self, request: Request<wire::SnapshotRequest>) -> Reply<wire::SnapshotResponse> {
@@ -218,7 +236,7 @@ impl Volumes for Api {
         let state = self.cluster.read();
         let node = files::source(&state, &self.broker, &name, node.as_deref()).await?;
         let (place, broker) = (survey::place(&state, &name, &node), Arc::clone(&self.broker));
-        Ok(self.stream(async move |replies| files::export(&broker, &node, place, replies).await))
+        Ok(reply::stream(&self.shutdown, async move |replies| files::export(&broker, &node, place, replies).await))
     }
 
     async fn import(
@@ -248,7 +266,9 @@ impl Volumes for Api {
     async fn project_files(&self, request: Request<wire::ProjectFilesRequest>) -> Reply<Self::ProjectFilesStream> {
         let (request, broker) = (request.into_inner(), Arc::clone(&self.broker));
         let nodes = project_files::candidates(&self.cluster.read(), &request)?;
-        Ok(self.stream(async move |replies| project_files::forward(&broker, nodes, request, replies).await))
+        Ok(reply::stream(&self.shutdown, async move |replies| {
+            project_files::forward(&broker, nodes, request, replies).await
+        }))
     }
 
     async fn missing(&self, request: Request<wire::MissingPathsRequest>) -> Reply<wire::MissingPathsResponse> {

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, future::Future, path::Path, time::Duration};
 
 use clap::Parser;
 use hyper_util::rt::TokioIo;
-use roster_controller::{Listeners, RunError, config::Config, run};
+use roster_controller::{Listeners, RunError, host::config::Config, run};
 use roster_model::{
     assignment::AssignmentSet,
     id::Version,

@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use roster_controller::{Listeners, RunError, config::Config, run};
+use roster_controller::{Listeners, RunError, host::config::Config, run};
 use roster_proto::{
     paging,
     wire::{

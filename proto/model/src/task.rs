@@ -8,7 +8,8 @@ use crate::{
     cause::{Cause, StopReason},
     id::{ContainerName, NetworkName, NodeId, ServiceId, Slot, TaskId, Version, VolumeName},
     listeners::{Listeners, Predecessor},
-    spec::is_default,
+    node::Node,
+    spec::{is_default, placeholders},
     time::Timestamp,
 };
 
@@ -276,6 +277,23 @@ impl TaskState {
 }
 
 impl Task {
+    /// The values of Swarm's placeholders. `labels` are the service's, and `node` is the task's.
+    pub fn placeholder_values<'a>(
+        &'a self,
+        labels: &'a BTreeMap<String, String>,
+        node: &'a Node,
+    ) -> placeholders::Values<'a> {
+        placeholders::Values {
+            service: &self.service,
+            labels,
+            node: node.id.as_str(),
+            hostname: &node.description.hostname,
+            architecture: &node.description.architecture,
+            task: self.id.as_str(),
+            slot: &self.slot,
+        }
+    }
+
     /// Whether the task's node is unresponsive, so that its last report may be out of date.
     pub fn is_unknown(&self) -> bool {
         // Controllers before 0.4.0 show it only in the cause.

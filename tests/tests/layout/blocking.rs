@@ -33,7 +33,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("roster_agent_image::store::Staging::drop", "uses blocking_in_place, except on the runtimes of tests"),
     ("roster_agent_network::dns::files::names", "a tmpfs with one file per task"),
     ("roster_agent_network::ipv6::forward", "the host's interfaces in /proc"),
-    ("roster_controller::data_dir::DataDirectory::remove", "a few files, before the controller serves"),
+    ("roster_controller::host::data_dir::DataDirectory::remove", "a few files, before the controller serves"),
     ("roster_proxy::supervisor::Supervisor::remove", "the proxy's own files on a tmpfs"),
     ("roster_proxy::supervisor::process::Process::find_all", "one entry per proxy process"),
     ("roster_runtime::cgroup::hierarchies::Hierarchies::create", "lists only cgroups"),

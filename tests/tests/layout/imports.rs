@@ -1,4 +1,5 @@
 //! No modules import each other in a cycle. A module and its descendants are one unit, so they may.
+//! Neither do the top-level directories of a crate, whichever of their modules have the imports.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -98,10 +99,20 @@ impl Crate {
     /// At least one cycle of each group of modules that import each other, as `a -> b -> a`.
     fn cycles(&self) -> Vec<String> {
         let imports = self.imports();
-        let (mut visited, mut cycles) = (BTreeSet::new(), Vec::new());
-        for module in imports.keys() {
-            find_cycles(&imports, &mut vec![module], &mut visited, &mut cycles);
+        let mut between_directories: BTreeMap<ItemPath, BTreeSet<ItemPath>> = BTreeMap::new();
+        for (module, used) in imports.iter().filter(|(module, _)| !module.is_empty()) {
+            let others = used.iter().filter(|used| used[0] != module[0]).map(|used| used[..1].to_vec());
+            between_directories.entry(module[..1].to_vec()).or_default().extend(others);
         }
+        let mut cycles = Vec::new();
+        for imports in [&imports, &between_directories] {
+            let mut visited = BTreeSet::new();
+            for module in imports.keys() {
+                find_cycles(imports, &mut vec![module], &mut visited, &mut cycles);
+            }
+        }
+        cycles.sort();
+        cycles.dedup();
         cycles
     }
 }
@@ -149,6 +160,7 @@ fn a_cycle_is_found_however_its_imports_are_written() {
         "mod a { use crate::{b::{self, B}}; } mod b { use super::a::*; }",
         "mod a { fn f() { crate::b::g() } } mod b { struct B(Vec<super::a::A>); }",
         "use self::b::B as Renamed; mod a { use crate::Renamed; } mod b { use crate::a; }",
+        "mod a { mod x { use crate::b::y::Y; } mod z {} } mod b { mod y {} mod w { use crate::a::z::Z; } }",
     ] {
         assert_eq!(cycles(source), ["a -> b -> a"], "{source}");
     }

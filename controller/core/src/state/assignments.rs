@@ -10,10 +10,7 @@ use roster_model::{
     container::Container,
     id::{NodeId, ServiceId, ServiceName, Version},
     node::Node,
-    spec::{
-        Mount, NetworkMode, TaskSpec,
-        placeholders::{self, Values},
-    },
+    spec::{Mount, NetworkMode, TaskSpec, placeholders},
     task::{Desired, Task},
 };
 
@@ -113,13 +110,13 @@ impl ClusterState {
         else {
             return Vec::new();
         };
-        let hostname = placeholders::hostname(spec, &Values::new(task, &service.spec.labels, node));
+        let hostname = placeholders::hostname(spec, &task.placeholder_values(&service.spec.labels, node));
         spec.replica_host_names(hostname.as_deref())
     }
 
     pub(super) fn assignment(&self, node: &Node, task: &Task) -> Option<Assignment> {
         let (service, spec) = (self.services.get(&task.service)?, self.task_spec(task)?);
-        let values = Values::new(task, &service.spec.labels, node);
+        let values = task.placeholder_values(&service.spec.labels, node);
         let mut spec = match &service.container {
             Some(container) => container_run_spec(container, task, Arc::clone(spec)),
             None => placeholders::expand(spec, &values).map_or_else(|| Arc::clone(spec), Arc::new),

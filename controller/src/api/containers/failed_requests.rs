@@ -16,7 +16,7 @@ use crate::{
         node_history::{CONCURRENCY, reason, selected_nodes},
     },
     requests::filter::Selection,
-    rpc::reply::{Reply, ReplyStream},
+    rpc::reply::{self, Reply, ReplyStream},
 };
 
 /// The log is in memory, and a node that hangs must not delay `why` or a follower for long.
@@ -38,7 +38,7 @@ pub(super) fn stream(api: &Api, request: wire::FailedRequestsRequest) -> Reply<R
     }
     let replica = selection.single_service().zip(selection.single_slot(&state));
     let replica = replica.map(|(service, slot)| format!("{}.{slot}", service.name));
-    Ok(api.stream(async move |replies| {
+    Ok(reply::stream(&api.shutdown, async move |replies| {
         let reads = stream::iter(selected_nodes(&state, &selection)).map(|node| {
             let since = since_by_node.get(node.as_str()).copied().unwrap_or(since);
             read(&state, &broker, node, wire::ReadFailedRequests { services: services.clone(), since })

@@ -17,7 +17,7 @@ use crate::{
     requests::filter::Selection,
     rpc::{
         pages::Pages,
-        reply::{Reply, ReplyStream},
+        reply::{self, Reply, ReplyStream},
     },
 };
 
@@ -38,7 +38,7 @@ pub(super) fn stream(api: &Api, request: wire::UsageHistoryRequest) -> Reply<Rep
     let (stack, service) = scope(&selection);
     let until = until.unwrap_or(u64::MAX).min(api.cluster.now().0);
     let request = Request::ReadUsage(wire::ReadUsage { stack, service, host, since, until, points });
-    Ok(api.stream(async move |replies| {
+    Ok(reply::stream(&api.shutdown, async move |replies| {
         for reason in removed_nodes(state.clone(), selection.clone(), Timestamp(since)).await {
             let response = wire::UsageHistoryResponse { series: Vec::new(), gaps: vec![missing(&reason)] };
             if replies.send(Ok(response)).await.is_err() {

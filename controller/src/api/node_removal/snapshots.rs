@@ -24,7 +24,7 @@ pub(super) async fn relocate(api: &Api, node: &NodeId) -> Result<Vec<String>, St
         };
         let mut relocated = Vec::new();
         if was_ready {
-            relocated = api.snapshots.relocate(copy).await.map_err(|failure| refusal(&failure.to_string()))?;
+            relocated = api.volumes.snapshots.relocate(copy).await.map_err(|failure| refusal(&failure.to_string()))?;
         }
         if relocated.is_empty() {
             notes.push(format!(

@@ -1,9 +1,6 @@
 //! Redirects a node that needs an image to another node that has it or is fetching it.
 
-use std::{
-    collections::BTreeSet,
-    net::{IpAddr, SocketAddr},
-};
+use std::collections::BTreeSet;
 
 use roster_controller_core::state::ClusterState;
 use roster_model::{collect::CollectBTree, id::NodeId};
@@ -11,10 +8,10 @@ use roster_proto::wire::{self, image_answer, request::Request};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{RESPONSE_TIMEOUT, Replies, Search, SharedSearch, answer};
-use crate::nodes::broker::{Answer, Part};
-
-/// Maximum addresses per node; they are tried concurrently.
-const ADDRESSES: usize = 4;
+use crate::nodes::{
+    addresses::peer_addresses,
+    broker::{Answer, Part},
+};
 
 /// Where to search for the next source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,7 +85,7 @@ impl Search {
         match tokio::time::timeout(RESPONSE_TIMEOUT, asked).await {
             Ok(Ok((Some(Part::ImageOffered(offered)), offer))) => {
                 let port = u16::try_from(offered.port).ok()?;
-                let addresses = addresses(&self.dispatcher.cluster.read(), from, port);
+                let addresses = peer_addresses(&self.dispatcher.cluster.read(), from, port);
                 Some((image_answer::Source { node: from.to_string(), addresses, ticket }, offer))
             }
             Ok(Err(error)) => {
@@ -98,14 +95,4 @@ impl Search {
             _ => None,
         }
     }
-}
-
-/// The node's addresses, starting with the one through which its containers are reached.
-pub(crate) fn addresses(state: &ClusterState, node: &NodeId, port: u16) -> Vec<String> {
-    let Some(node) = state.nodes.get(node) else { return Vec::new() };
-    let reported = node.description.addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok());
-    let all = node.description.tunnel.map(IpAddr::V4).into_iter().chain(reported);
-    let mut seen = BTreeSet::new();
-    let new = all.filter(|address| seen.insert(*address));
-    new.take(ADDRESSES).map(|address| SocketAddr::new(address, port).to_string()).collect()
 }

@@ -17,16 +17,15 @@ use roster_proto::wire;
 use tonic::Status;
 
 use crate::{
-    api::Api,
     cluster::{Cluster, Requester},
     nodes::broker::Broker,
     rpc::status::refused,
-    volumes::survey,
+    volumes::{api::VolumesApi, survey},
 };
 
 /// Lets the replicas that wait for these anonymous volumes start empty. Returns the volumes that were waited for.
 pub(super) async fn abandon_missing(
-    api: &Api,
+    api: &VolumesApi,
     requester: &Requester,
     names: &BTreeSet<VolumeName>,
 ) -> Result<BTreeSet<VolumeName>, Status> {
@@ -54,7 +53,7 @@ pub(super) async fn abandon_missing(
 /// Lets the replicas whose anonymous volumes are on a lost node start elsewhere. Returns those volumes. Their data stays
 /// on that node, and is reported as earlier data if it returns.
 pub(super) async fn abandon_lost(
-    api: &Api,
+    api: &VolumesApi,
     requester: &Requester,
     names: &BTreeSet<VolumeName>,
 ) -> Result<BTreeSet<VolumeName>, Status> {

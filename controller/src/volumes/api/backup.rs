@@ -11,18 +11,18 @@ use tonic::Status;
 
 use super::files;
 use crate::{
-    api::Api,
     rpc::{
-        reply::{Reply, ReplyStream},
+        reply::{self, Reply, ReplyStream},
         status::{invalid_id, refused},
     },
     volumes::{
+        api::VolumesApi,
         snapshots::{BackupRequest, BackupScope},
         stack_data,
     },
 };
 
-pub(super) async fn list(api: &Api, request: wire::StackDataRequest) -> Result<wire::DataItems, Status> {
+pub(super) async fn list(api: &VolumesApi, request: wire::StackDataRequest) -> Result<wire::DataItems, Status> {
     let (state, stack) = (api.cluster.read(), StackName::new(request.stack).map_err(invalid_id)?);
     if let Some(restore) = state.restore_of(&stack).filter(|restore| restore.may_abort()) {
         return Err(refused(state.busy_with(restore, &stack)));
@@ -37,7 +37,7 @@ pub(super) async fn list(api: &Api, request: wire::StackDataRequest) -> Result<w
 }
 
 pub(super) async fn stream(
-    api: &Api,
+    api: &VolumesApi,
     request: wire::BackupDataRequest,
 ) -> Reply<ReplyStream<wire::BackupDataResponse>> {
     let scope = match request.subject {
@@ -56,7 +56,7 @@ pub(super) async fn stream(
         SnapshotPolicy::check_max_pause(max_pause).map_err(Status::invalid_argument)?;
     }
     let (snapshots, request) = (Arc::clone(&api.snapshots), BackupRequest { scope, max_pause });
-    Ok(api.stream(async move |replies| {
+    Ok(reply::stream(&api.shutdown, async move |replies| {
         snapshots.back_up(&request, &replies).await.map_err(|failure| Status::failed_precondition(failure.to_string()))
     }))
 }

@@ -31,12 +31,12 @@ use super::{
     upload::{self, EMPTY_ARCHIVE},
 };
 use crate::{
-    api::Api,
     cluster::{Cluster, Requester},
     nodes::broker::{Broker, Part},
     requests::{filter::resolve_node, validate::validated_volume},
     rpc::status::{invalid_id, refused},
     volumes::{
+        api::VolumesApi,
         found_copies,
         survey::{self, place, request},
     },
@@ -112,12 +112,12 @@ pub(super) async fn export(
 
 /// Imports an archive. The volume's tasks are from then on scheduled on the node that receives it.
 pub(super) async fn import(
-    api: &Api,
+    api: &VolumesApi,
     requester: &Requester,
     mode: Mode,
     mut archive: Streaming<wire::ImportVolumeRequest>,
 ) -> Result<wire::ImportVolumeResponse, Status> {
-    let Api { cluster, broker, .. } = api;
+    let VolumesApi { cluster, broker, .. } = api;
     let Some(Sent::Header(header)) = archive.message().await?.and_then(|first| first.part) else {
         return Err(Status::invalid_argument("the first message must name the volume"));
     };

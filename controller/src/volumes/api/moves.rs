@@ -19,11 +19,10 @@ use roster_proto::wire::{self, volume_move::Phase, volume_request::Request};
 use tonic::Status;
 
 use crate::{
-    api::Api,
     cluster::Requester,
     requests::filter::resolve_node,
     rpc::status::{invalid_id, refused},
-    volumes::survey,
+    volumes::{api::VolumesApi, survey},
 };
 
 const DEFAULT_MAX_STOP: Duration = Duration::from_secs(60);
@@ -41,7 +40,7 @@ pub(super) enum Purpose {
 }
 
 pub(super) async fn begin(
-    api: &Api,
+    api: &VolumesApi,
     requester: Requester,
     request: wire::MoveVolumeRequest,
 ) -> Result<wire::VolumeMove, Status> {
@@ -137,7 +136,7 @@ fn with_adoption_advice(state: &ClusterState, refusal: CommandError) -> CommandE
 
 /// Describes the return to the named copy or to the named volume's newest, and prepares it unless it is a dry run.
 pub(super) async fn revert(
-    api: &Api,
+    api: &VolumesApi,
     state: &ClusterState,
     name: &VolumeName,
     mut options: MoveOptions,
@@ -191,7 +190,7 @@ pub(super) async fn revert(
 }
 
 /// Data that a node has set aside itself may have no mark yet, and only marked data is renamed.
-pub(super) async fn mark_copies(api: &Api, node: &NodeId, copies: &[&Arc<VolumeCopy>]) -> Result<(), Status> {
+pub(super) async fn mark_copies(api: &VolumesApi, node: &NodeId, copies: &[&Arc<VolumeCopy>]) -> Result<(), Status> {
     let identity = |epoch| VolumeIdentity { epoch, filled: true, abandoned_before: None }.into();
     let volumes = copies.iter().map(|copy| (copy.name.to_string(), identity(copy.epoch))).collect_map();
     survey::send_query(&api.broker, node, Request::Identify(wire::VolumeIdentities { volumes })).await?;
@@ -199,7 +198,7 @@ pub(super) async fn mark_copies(api: &Api, node: &NodeId, copies: &[&Arc<VolumeC
 }
 
 /// A volume that has outlived its cluster is newer than its snapshots, and an apply adopts it.
-async fn refuse_unknown_data(api: &Api, state: &ClusterState, revert: &Revert<'_>) -> Result<(), Status> {
+async fn refuse_unknown_data(api: &VolumesApi, state: &ClusterState, revert: &Revert<'_>) -> Result<(), Status> {
     let names: Vec<VolumeName> = revert.copies.keys().copied().cloned().collect();
     let mut found = super::on_nodes(&api.broker, state, &names, false).await;
     found.retain(|volume| {
@@ -314,7 +313,7 @@ fn replica(service: &ServiceId, slot: &Slot) -> String {
     format!("{service}.{slot}")
 }
 
-pub(super) fn view(api: &Api, state: &ClusterState, moved: &VolumeMove) -> wire::VolumeMove {
+pub(super) fn view(api: &VolumesApi, state: &ClusterState, moved: &VolumeMove) -> wire::VolumeMove {
     let progress = api.volume_moves.progress(moved.id);
     let (phase, reason) = match &moved.phase {
         MovePhase::Copying => (Phase::Copying, progress.waits_for),

@@ -24,7 +24,7 @@ use super::{
     moves::{self, Purpose},
     revision_data,
 };
-use crate::{api::Api, cluster::Requester, rpc::status::invalid_id};
+use crate::{cluster::Requester, rpc::status::invalid_id, volumes::api::VolumesApi};
 
 /// Whether the volume is replaced by a revert, which needs its one owner.
 fn has_owner(state: &ClusterState, name: &VolumeName) -> bool {
@@ -32,7 +32,7 @@ fn has_owner(state: &ClusterState, name: &VolumeName) -> bool {
 }
 
 pub(super) async fn restore(
-    api: &Api,
+    api: &VolumesApi,
     requester: Requester,
     mut messages: Streaming<wire::RestoreDataRequest>,
 ) -> Result<wire::RestoreStatus, Status> {
@@ -72,7 +72,7 @@ fn item_chunks(messages: &mut Streaming<wire::RestoreDataRequest>) -> impl Strea
 
 /// Replaces the data that the volume has, or had on a lost node. Returns when the node uses the new data.
 pub(super) async fn replace(
-    api: &Api,
+    api: &VolumesApi,
     requester: Requester,
     name: VolumeName,
     node: NodeId,
@@ -118,7 +118,7 @@ fn refuse_running_job(state: &ClusterState, name: &VolumeName) -> Result<(), Sta
 
 /// Returns the id of the restore, whose switch also executes `revision`.
 pub(crate) async fn roll_back(
-    api: &Api,
+    api: &VolumesApi,
     requester: Requester,
     earlier: &wire::EarlierStack,
     revision: Command,
@@ -144,7 +144,7 @@ pub(crate) async fn roll_back(
     submission.submit(added).await.map(|status| Version(status.id))
 }
 
-pub(super) fn status(api: &Api, state: &ClusterState, restore: &Restore) -> wire::RestoreStatus {
+pub(super) fn status(api: &VolumesApi, state: &ClusterState, restore: &Restore) -> wire::RestoreStatus {
     let awaited = state.unsettled_parts(restore).find(|(_, part)| !state.node_is_ready(&part.node));
     let awaits_node = restore.phase == MovePhase::Switching && awaited.is_some();
     let reason = match (&restore.phase, &restore.plan.stack) {

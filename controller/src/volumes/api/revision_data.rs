@@ -13,9 +13,14 @@ use roster_proto::wire;
 use tonic::Status;
 
 use super::moves::not_reverted;
-use crate::{api::Api, images::resolve::refuse_missing_images, requests::history, rpc::status::invalid_id};
+use crate::{
+    images::resolve::refuse_missing_images, requests::history, rpc::status::invalid_id, volumes::api::VolumesApi,
+};
 
-pub(super) async fn find(api: &Api, earlier: &wire::EarlierStack) -> Result<wire::RevisionSnapshotsResponse, Status> {
+pub(super) async fn find(
+    api: &VolumesApi,
+    earlier: &wire::EarlierStack,
+) -> Result<wire::RevisionSnapshotsResponse, Status> {
     let state = api.cluster.read();
     let mut earlier = earlier.clone();
     let history = state.history.get(&StackName::new(earlier.stack.as_str()).map_err(invalid_id)?);

@@ -18,14 +18,13 @@ use roster_proto::wire;
 use tonic::Status;
 
 use crate::{
-    api::Api,
     rpc::status::{invalid_id, refused},
-    volumes::snapshots::SnapshotRequest,
+    volumes::{api::VolumesApi, snapshots::SnapshotRequest},
 };
 
 const MAX_LABEL: usize = 40;
 
-pub(super) async fn take(api: &Api, request: wire::SnapshotRequest) -> Result<wire::SnapshotResponse, Status> {
+pub(super) async fn take(api: &VolumesApi, request: wire::SnapshotRequest) -> Result<wire::SnapshotResponse, Status> {
     let state = api.cluster.read();
     if request.label.as_deref().is_some_and(|label| !is_label(label)) {
         return Err(Status::invalid_argument(format!(
@@ -64,7 +63,7 @@ pub(super) async fn take(api: &Api, request: wire::SnapshotRequest) -> Result<wi
 
 /// Ends the default copies of anonymous volumes that were removed. The state machine does that for named ones.
 pub(super) async fn end_default_copies(
-    api: &Api,
+    api: &VolumesApi,
     volumes: &BTreeSet<VolumeName>,
     is_data_lost: bool,
 ) -> Result<(), Status> {

@@ -1,7 +1,7 @@
 //! Crashes init, join, leave, restore and recover at each of their steps. After a restart, and a retry if the first
 //! call was not answered, the controller reaches the intended role.
 
-use roster_controller::{Step, config::Config};
+use roster_controller::{Step, host::config::Config};
 use roster_proto::wire::{self, controller::Role};
 use tonic::Status;
 

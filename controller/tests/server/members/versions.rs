@@ -1,6 +1,6 @@
 //! Controllers of different releases.
 
-use roster_controller::config::Config;
+use roster_controller::host::config::Config;
 use roster_controller_core::protocol::PROTOCOLS;
 use roster_proto::wire::{self, controller::Role};
 use tonic::Code;

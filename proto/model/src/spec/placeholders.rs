@@ -4,11 +4,7 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use super::TaskSpec;
-use crate::{
-    id::{ServiceId, Slot},
-    node::Node,
-    task::Task,
-};
+use crate::id::{ServiceId, Slot};
 
 /// The limit of sethostname(2).
 const MAX_HOSTNAME: usize = 64;
@@ -61,19 +57,7 @@ impl<'a> Field<'a> {
     }
 }
 
-impl<'a> Values<'a> {
-    pub fn new(task: &'a Task, labels: &'a BTreeMap<String, String>, node: &'a Node) -> Self {
-        Self {
-            service: &task.service,
-            labels,
-            node: node.id.as_str(),
-            hostname: &node.description.hostname,
-            architecture: &node.description.architecture,
-            task: task.id.as_str(),
-            slot: &task.slot,
-        }
-    }
-
+impl Values<'_> {
     fn get(&self, field: Field<'_>) -> String {
         let service = || format!("{}_{}", self.service.stack, self.service.name);
         match field {

@@ -22,12 +22,17 @@ use tonic::Status;
 
 use super::has_owner;
 use crate::{
-    api::Api,
     rpc::status::{invalid_id, malformed},
-    volumes::{api::on_nodes, stack_data, survey},
+    volumes::{
+        api::{VolumesApi, on_nodes},
+        stack_data, survey,
+    },
 };
 
-pub(in crate::volumes::api) async fn plan(api: &Api, mut plan: wire::RestorePlan) -> Result<wire::RestorePlan, Status> {
+pub(in crate::volumes::api) async fn plan(
+    api: &VolumesApi,
+    mut plan: wire::RestorePlan,
+) -> Result<wire::RestorePlan, Status> {
     let state = api.cluster.read();
     let stack = StackName::new(plan.stack.as_str()).map_err(invalid_id)?;
     let parse = |item: &wire::RestoreItem| Item::try_from(&item.data.clone().unwrap_or_default());
@@ -116,7 +121,7 @@ fn overlap(item: &Item, target: &wire::RestoreTarget, other: &Item, other_target
 }
 
 /// Fails if the item's node could not replace its location.
-pub(super) async fn inspect(api: &Api, item: &Item, lists_files: bool) -> Result<wire::RestoreTarget, Status> {
+pub(super) async fn inspect(api: &VolumesApi, item: &Item, lists_files: bool) -> Result<wire::RestoreTarget, Status> {
     let order = wire::RestoreOrder { lists_files, is_file: item.is_file, ..inspection(&item.location) };
     match survey::send_query(&api.broker, &item.node, Request::Restore(order)).await?.pop() {
         Some(Answer::RestoreTarget(target)) => Ok(target),
@@ -147,7 +152,7 @@ pub(super) fn local_part(item: &Item, found: &wire::RestoreTarget) -> LocalPart 
 
 /// What the state, the planner and the nodes' disks say about the nodes.
 async fn nodes(
-    api: &Api,
+    api: &VolumesApi,
     state: &ClusterState,
     stack: &StackName,
     plan: &wire::RestorePlan,
@@ -197,7 +202,7 @@ async fn nodes(
 
 /// The Ready nodes that have data at the items' locations.
 async fn holders(
-    api: &Api,
+    api: &VolumesApi,
     state: &ClusterState,
     stack: &StackName,
     items: &[Item],
@@ -237,7 +242,7 @@ fn unsuitable(state: &ClusterState, volumes: BTreeSet<VolumeName>) -> BTreeSet<N
 }
 
 /// The space for volumes on the nodes that respond.
-async fn free_space(api: &Api, nodes: &BTreeSet<NodeId>) -> BTreeMap<NodeId, u64> {
+async fn free_space(api: &VolumesApi, nodes: &BTreeSet<NodeId>) -> BTreeMap<NodeId, u64> {
     let request = Request::Restore(inspection(&Location::Volume(VolumeName::of_backup("space"))));
     let requests = nodes.iter().map(|node| survey::query_briefly(&api.broker, node, request.clone()));
     let mut space = BTreeMap::new();

@@ -13,12 +13,11 @@ use roster_proto::wire::{self, import_order::Layout, restore_order::Step, volume
 use tonic::Status;
 
 use crate::{
-    api::Api,
     cluster::Requester,
     requests::refusals,
     rpc::status::refused,
     volumes::{
-        api::{import_order, upload},
+        api::{VolumesApi, import_order, upload},
         restores::{OpenRequest, part_order},
     },
 };
@@ -41,14 +40,14 @@ impl Destination {
 
 /// If this is dropped before [`Self::submit`] has succeeded, the leader abandons the restore.
 pub(super) struct Submission<'a> {
-    api: &'a Api,
+    api: &'a VolumesApi,
     requester: Requester,
     pub(super) id: Version,
     _request: OpenRequest,
 }
 
 impl<'a> Submission<'a> {
-    pub(super) async fn begin(api: &'a Api, requester: Requester, plan: RestorePlan) -> Result<Self, Status> {
+    pub(super) async fn begin(api: &'a VolumesApi, requester: Requester, plan: RestorePlan) -> Result<Self, Status> {
         let request = api.restores.open_request(plan.token);
         let requester = requester.without_id();
         let id = refusals::propose(&api.cluster, requester.clone(), Command::BeginRestore { plan }).await?.version;

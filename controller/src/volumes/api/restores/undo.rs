@@ -17,11 +17,10 @@ use super::{
     submission::{Destination, Submission},
 };
 use crate::{
-    api::Api,
     cluster::Requester,
     requests::refusals,
     rpc::status::invalid_id,
-    volumes::api::{moves, upload::EMPTY_ARCHIVE},
+    volumes::api::{VolumesApi, moves, upload::EMPTY_ARCHIVE},
 };
 
 /// The restore that returns to the kept data.
@@ -35,7 +34,7 @@ struct Undo<'a> {
 }
 
 pub(in crate::volumes::api) async fn undo(
-    api: &Api,
+    api: &VolumesApi,
     requester: Requester,
     request: wire::UndoRestoreRequest,
 ) -> Result<wire::RestoreStatus, Status> {
@@ -80,7 +79,7 @@ pub(in crate::volumes::api) async fn undo(
 }
 
 /// The stack's restore that has yet to switch, or else the last that has ended with new data.
-fn last_restore<'a>(api: &Api, state: &'a ClusterState, stack: &StackName) -> Result<&'a Arc<Restore>, Status> {
+fn last_restore<'a>(api: &VolumesApi, state: &'a ClusterState, stack: &StackName) -> Result<&'a Arc<Restore>, Status> {
     match state.restore_of(stack) {
         Some(restore) if restore.may_abort() => return Ok(restore),
         Some(restore) => {

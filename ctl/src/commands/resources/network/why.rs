@@ -7,10 +7,7 @@ use roster_model::{
     id::{NetworkName, NodeId},
     node::Node,
     report::ServiceView,
-    spec::{
-        Connection, NetworkMode,
-        placeholders::{self, Values},
-    },
+    spec::{Connection, NetworkMode, placeholders},
     task::Task,
 };
 use roster_views::network::Finding;
@@ -103,7 +100,7 @@ impl Known {
 
     fn has_host_name(&self, service: &ServiceView, task: &Task, name: &str) -> bool {
         let Some(node) = self.nodes.iter().find(|node| Some(&node.id) == task.node.as_ref()) else { return false };
-        let hostname = placeholders::hostname(&service.spec.task, &Values::new(task, &service.spec.labels, node));
+        let hostname = placeholders::hostname(&service.spec.task, &task.placeholder_values(&service.spec.labels, node));
         service.spec.task.replica_host_names(hostname.as_deref()).iter().any(|own| own == name)
     }
 
