@@ -170,6 +170,25 @@ fn changed_objects(command: &mut Command) -> Result<Option<wire::StackOwnersRequ
             | Volume::Import(ImportVolume { name, .. })
             | Volume::Snapshot(SnapshotVolume { volume: name, .. }),
         ) => request.volumes.push(name.clone()),
+        // These only read or create, or ask once they know their objects.
+        Command::Container(Container::Prune(_))
+        | Command::Image(
+            Image::Load { .. }
+            | Image::Import { .. }
+            | Image::Inspect { .. }
+            | Image::History { .. }
+            | Image::Save { .. }
+            | Image::Prune { .. }
+            | Image::Ls { .. },
+        )
+        | Command::Volume(
+            Volume::Ls(_)
+            | Volume::Inspect { .. }
+            | Volume::Create(_)
+            | Volume::Prune { .. }
+            | Volume::Move(_)
+            | Volume::Export(_),
+        ) => return Ok(None),
         _ => match targets(command) {
             (names, Change) => request.targets.extend(names.into_iter().map(|name| name.clone())),
             (_, Read) => return Ok(None),
@@ -358,7 +377,8 @@ async fn default_target(project: Option<Outline>, options: &ConnectOptions) -> R
     Ok(if is_unique { name.to_string() } else { format!("{name}/") })
 }
 
-/// The arguments that may name a service or a replica.
+/// The arguments that may name a service or a replica. The match has no wildcard, so that a new command must decide here
+/// whether it needs an owner check.
 fn targets(command: &mut Command) -> (Vec<&mut String>, Access) {
     match command {
         Command::Logs(Logs { targets, .. })
@@ -400,6 +420,55 @@ fn targets(command: &mut Command) -> (Vec<&mut String>, Access) {
         Command::Cp(
             Cp { source: Place::Inside { target, .. }, .. } | Cp { destination: Place::Inside { target, .. }, .. },
         ) => (vec![target], Change),
-        _ => (Vec::new(), Read),
+        // These forms name no service.
+        Command::Stats(_)
+        | Command::Why(_)
+        | Command::Inspect(_)
+        | Command::Diff(_)
+        | Command::Run(_)
+        | Command::Cp(_)
+        | Command::Fault(Fault::Kill(_) | Fault::Cut(_) | Fault::Slow(_) | Fault::Ls(_) | Fault::End(_))
+        | Command::Network(Network::Ls(_) | Network::Inspect { .. } | Network::Create(_) | Network::Rm { .. }) => {
+            (Vec::new(), Read)
+        }
+        // These check the owners themselves, or in `changed_objects`.
+        Command::Apply(_)
+        | Command::Up(_)
+        | Command::Down(_)
+        | Command::Rollback(_)
+        | Command::Backup(_)
+        | Command::Restore(_)
+        | Command::Create(_)
+        | Command::Rename(_)
+        | Command::Container(_)
+        | Command::Build(_)
+        | Command::Pull(_)
+        | Command::Image(_)
+        | Command::Volume(_)
+        | Command::System(_)
+        | Command::Experiment(_)
+        | Command::Ui(_) => (Vec::new(), Read),
+        // These have no owner check: they read, administer the cluster, or serve other clients.
+        Command::Plan(_)
+        | Command::Fetch(_)
+        | Command::Simulate(_)
+        | Command::Config(_)
+        | Command::History(_)
+        | Command::Services(_)
+        | Command::Wait(_)
+        | Command::DockerApi(_)
+        | Command::Node(_)
+        | Command::Push(_)
+        | Command::Search(_)
+        | Command::Login(_)
+        | Command::Logout(_)
+        | Command::Secret(_)
+        | Command::Cluster(_)
+        | Command::Token(_)
+        | Command::User(_)
+        | Command::Context(_)
+        | Command::Version(_)
+        | Command::Completion { .. }
+        | Command::Man { .. } => (Vec::new(), Read),
     }
 }

@@ -58,11 +58,49 @@ pub(super) enum Exit {
 
 /// Who ended the task. `None` while it is live.
 pub(super) fn exit(task: &Task) -> Option<Exit> {
-    task.status.state.is_terminal().then_some(match task.status.cause {
+    task.status.state.is_terminal().then(|| match &task.status.cause {
         _ if task.desired != Desired::Run => Exit::Stopped,
-        Some(Cause::LeaseLost | Cause::ShimLost { host_restarted: true } | Cause::Stopped { .. }) => Exit::Interrupted,
-        _ => Exit::ByItself,
+        Some(cause) => attribute_exit(cause),
+        None => Exit::ByItself,
     })
+}
+
+/// Whose fault it is that a task which should run has ended. The match has no wildcard, so that a new cause must decide.
+fn attribute_exit(cause: &Cause) -> Exit {
+    match cause {
+        Cause::LeaseLost | Cause::ShimLost { host_restarted: true } | Cause::Stopped { .. } => Exit::Interrupted,
+        Cause::ShimLost { host_restarted: false }
+        | Cause::Exited { .. }
+        | Cause::Signaled { .. }
+        | Cause::OomKilled { .. }
+        | Cause::Unhealthy { .. }
+        | Cause::ImageUnavailable { .. }
+        | Cause::Impossible { .. }
+        | Cause::StartFailed { .. }
+        | Cause::NodeLost { .. }
+        | Cause::Unattended
+        | Cause::NotRun { .. }
+        | Cause::GaveUp { .. } => Exit::ByItself,
+        // These explain a wait. A task that ends with one has failed to start.
+        Cause::Backoff { .. }
+        | Cause::NoNode { .. }
+        | Cause::Predecessor { .. }
+        | Cause::Partner { .. }
+        | Cause::NetworkFull { .. }
+        | Cause::AddressTaken { .. }
+        | Cause::Dependencies { .. }
+        | Cause::NodeDown { .. }
+        | Cause::VolumeMissing { .. }
+        | Cause::VolumeBusy { .. }
+        | Cause::Braked { .. }
+        | Cause::WaitsForLease { .. }
+        | Cause::InMaintenance { .. }
+        | Cause::MayStillRun { .. }
+        | Cause::Pulling { .. }
+        | Cause::AwaitsAttach { .. }
+        | Cause::NotReady { .. }
+        | Cause::Stopping { .. } => Exit::ByItself,
+    }
 }
 
 /// Whether the task has terminated through its own fault.
