@@ -197,7 +197,7 @@ fn pass(state: &ClusterState, clock: &Clock, seed: u64, cache: &mut PlanCache) -
         if let Some(service) = builder.state.services.get(id).filter(|_| !builder.is_steady(id)).cloned() {
             succession::reconcile(&mut builder, &service);
             unhealthy::reconcile(&mut builder, &service);
-            verdict::after_peers(&mut builder, &service);
+            verdict::reconcile_after_peers(&mut builder, &service);
         }
     }
     sharing::reconcile(&mut builder);

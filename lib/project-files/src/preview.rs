@@ -1,4 +1,16 @@
 //! Predicts the merge of a checkout into a stored directory, and adds what only the checkout knows.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | *record* | the version of a file that the stored directory last got. The records are the base of the [`Merge`] |
+//! | *kept* | no merge deletes or replaces the file, because a container wrote it, or Git now ignores it |
+//! | *successor* | the only version from the checkout that may replace a kept file |
+//! | *replaced version* | a container's version that a successor has replaced. The node retains a copy of it |
+//!
+//! For example, a container rewrites `schema.rb`, and the user fetches it, edits it and applies. The fetched version
+//! becomes the file's record, and is kept. The edit is based on that version, so it becomes the successor, and the
+//! preview has `Replace` for the file. A colleague who has neither fetched nor committed the container's version gets a
+//! `Conflict` for another edit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -43,10 +55,11 @@ pub struct Preview {
     pub applied: AppliedVersions,
     /// The image that each service last merged.
     pub merged_images: BTreeMap<String, String>,
+    /// The files that the node must record as kept.
     to_keep: Listing,
-    /// The checkout's versions that may replace kept files.
+    /// The successor of each kept file that has one.
     successors: Listing,
-    /// The replaced versions that a commit has.
+    /// The replaced versions that the node may delete, because a commit has them.
     expired: Listing,
     /// The checkout's versions that the merge writes.
     edits: Listing,
@@ -57,56 +70,57 @@ pub struct Preview {
 impl Preview {
     pub async fn new(checkout: &Checkout<'_>, remote: &Remote<'_>) -> Result<Self, Error> {
         let (mut base, merged_images) = remote.records().await?;
-        let mut to_keep = fetched_versions(checkout, &base, remote).await?;
+        let mut to_keep = list_fetched_versions(checkout, &base, remote).await?;
         let applied = to_keep.iter().map(|(path, entry)| (path.clone(), (entry.clone(), None))).collect();
-        to_keep.extend(newly_ignored(checkout, &base));
+        to_keep.extend(list_newly_ignored(checkout, &base));
         for (path, entry) in &to_keep {
             base.insert(path.clone(), Record { is_kept: true, ..Record::new(entry.clone()) });
         }
-        let mut this = Self { to_keep, applied, merged_images, ..Self::default() };
-        this.choose_successors(checkout, &mut base, remote).await?;
+        let mut preview = Self { to_keep, applied, merged_images, ..Self::default() };
+        preview.choose_successors(checkout, &mut base, remote).await?;
+
         let untracked = checkout.untracked.cloned().unwrap_or_default();
         let merge = Merge::new(&base, checkout.listing).with_untracked(&untracked);
         let mut current = remote.scan(&merge.directories_to_list()).await?;
         current.extend(remote.inspect(&merge.paths_to_read()).await?);
-        // Git tracks nothing in a directory that the checkout lacks, so that may be a database from another checkout.
-        let mut databases = merge.directories_to_list();
-        databases.retain(|path| checkout.untracked.is_some() && checkout.lacks(path));
-        databases.extend(checkout.is_emptied.then(PathBuf::new));
-        databases.retain(|path| merge.has_written_file(path, &current));
+        let databases = find_foreign_databases(checkout, &merge, &current);
         for (path, mut action) in merge.actions(&current) {
             let found = current.get(&path);
             let is_in_database = path.ancestors().any(|ancestor| databases.contains(ancestor));
             if action == Action::Delete && is_in_database {
-                this.to_keep.insert(path.clone(), base[&path].entry.clone());
+                // Deleting only the files that are as they were sent would corrupt the database.
+                preview.to_keep.insert(path.clone(), base[&path].entry.clone());
                 action = Action::Forget;
             }
             if let Some(entry) = found.filter(|entry| action == Action::Adopt && !entry.is_directory()) {
+                // The checkout has the container's version, which has reached it by other means than a fetch.
                 let superseded = base.get(&path).map(|record| record.entry.clone());
-                this.applied.insert(path.clone(), (entry.clone(), superseded));
+                preview.applied.insert(path.clone(), (entry.clone(), superseded));
             }
             if matches!(action, Action::Add | Action::Replace) {
-                this.edits.insert(path.clone(), checkout.listing[&path].clone());
+                preview.edits.insert(path.clone(), checkout.listing[&path].clone());
             }
             match action {
                 Action::Forget if found.is_some_and(|entry| !entry.is_directory()) && !checkout.is_ignored(&path) => {
+                    // The file stays on the node, although the checkout has deleted it.
                     let has_log = database_siblings(&path).iter().any(|sibling| current.contains_key(sibling));
-                    this.leftovers.insert(path, if is_in_database || has_log { None } else { found.cloned() });
+                    preview.leftovers.insert(path, if is_in_database || has_log { None } else { found.cloned() });
                 }
                 Action::Adopt
                     if found
                         .is_some_and(|entry| !entry.is_directory() && entry.mode != checkout.listing[&path].mode) =>
                 {
-                    this.actions.insert(path, Action::SetMode);
+                    preview.actions.insert(path, Action::SetMode);
                 }
+                // These change only the records, or nothing.
                 Action::Forget | Action::Adopt => {}
                 Action::SetMode if found.is_none_or(|entry| entry.mode == checkout.listing[&path].mode) => {}
-                _ => _ = this.actions.insert(path, action),
+                _ => _ = preview.actions.insert(path, action),
             }
         }
-        this.replaced.retain(|path| this.actions.get(path) == Some(&Action::Replace));
-        this.untracked = (!base.is_empty()).then_some(untracked);
-        Ok(this)
+        preview.replaced.retain(|path| preview.actions.get(path) == Some(&Action::Replace));
+        preview.untracked = (!base.is_empty()).then_some(untracked);
+        Ok(preview)
     }
 
     /// Lets the checkout replace the containers' versions that it has fetched, or that a commit has.
@@ -135,7 +149,7 @@ impl Preview {
         if differing.is_empty() {
             return Ok(());
         }
-        let kept_versions = remote.replaced().await?;
+        let replaced_versions = remote.replaced().await?;
         for (path, record, local) in differing {
             if checkout.fetched.has_seen(path, &record.entry, local) {
                 self.applied.insert(path.clone(), (record.entry.clone(), None));
@@ -146,7 +160,7 @@ impl Preview {
             self.successors.insert(path.clone(), local.clone());
             self.replaced.insert(path.clone());
         }
-        self.expired = committed_versions(checkout, kept_versions)?;
+        self.expired = select_committed(checkout, replaced_versions)?;
         Ok(())
     }
 
@@ -201,8 +215,18 @@ impl Checkout<'_> {
     }
 }
 
+/// The directories that the checkout lacks, and in which a container has written a file. Git tracks nothing there, so
+/// each may be a database that another checkout has sent.
+fn find_foreign_databases(checkout: &Checkout<'_>, merge: &Merge<'_>, current: &Listing) -> BTreeSet<PathBuf> {
+    let mut directories = merge.directories_to_list();
+    directories.retain(|path| checkout.untracked.is_some() && checkout.lacks(path));
+    directories.extend(checkout.is_emptied.then(PathBuf::new));
+    directories.retain(|path| merge.has_written_file(path, current));
+    directories
+}
+
 /// Those of the replaced versions that a commit has. Git is asked once for each file.
-fn committed_versions(checkout: &Checkout<'_>, mut versions: Listing) -> io::Result<Listing> {
+fn select_committed(checkout: &Checkout<'_>, mut versions: Listing) -> io::Result<Listing> {
     let mut committed = BTreeMap::new();
     for path in BTreeSet::from_iter(versions.keys().map(|version| split_time(version).1)) {
         committed.insert(path.to_owned(), checkout.repository.committed_versions(path)?);
@@ -211,7 +235,8 @@ fn committed_versions(checkout: &Checkout<'_>, mut versions: Listing) -> io::Res
     Ok(versions)
 }
 
-fn newly_ignored(checkout: &Checkout<'_>, base: &Records) -> Listing {
+/// The recorded files that Git has begun to ignore. They are missing from the listing, but must not be deleted.
+fn list_newly_ignored(checkout: &Checkout<'_>, base: &Records) -> Listing {
     let mut files = Listing::new();
     for (path, record) in checkout.ignored.iter().flat_map(|ignored| subtree(base, ignored)) {
         if !record.is_kept && !record.is_of_nested_mount && !checkout.listing.contains_key(path) {
@@ -222,7 +247,7 @@ fn newly_ignored(checkout: &Checkout<'_>, base: &Records) -> Listing {
 }
 
 /// The fetched versions that are newer than the stored directory's records.
-async fn fetched_versions(checkout: &Checkout<'_>, base: &Records, remote: &Remote<'_>) -> Result<Listing, Error> {
+async fn list_fetched_versions(checkout: &Checkout<'_>, base: &Records, remote: &Remote<'_>) -> Result<Listing, Error> {
     let mut files = Listing::new();
     for file in checkout.fetched.unapplied() {
         let (path, recorded) = (file.path(), base.get(file.path()).map(|record| &record.entry));

@@ -1,5 +1,13 @@
 //! Decides which nodes have the data that a service keeps in the sources of its bind mounts, from what the nodes report
 //! at those paths and from where the service's tasks have run.
+//!
+//! A *source* is the host path of a bind mount. Its *holder* is the node on which the service last ran with it. Each
+//! node reports its [`Presence`] at that path, and a [`Directory`] records which nodes appear to have the holder's data.
+//!
+//! For example, `db` runs on h1 with `/srv/db`. h1 and h2 report `Files` there, and h3 `Nothing`. The record then has the
+//! holder h1 and the nodes h1 and h2. If `db` is a single replica, h2 stays in it only if it has h1's very directory, as
+//! on NFS. If h1 later reports `Nothing`, because its disk is not mounted, the record still says `Files`. So `db` waits
+//! for the disk, instead of starting with an empty directory.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,6 +24,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Service};
 use crate::protocol::{PROTOCOL, RELEASE_0_8};
+
+const ANONYMOUS_VOLUMES: &str = "its anonymous volumes";
 
 /// What the nodes reported about a source that a service is pinned to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,13 +65,17 @@ impl Directory {
     /// The record after these nodes have responded. Information about the other nodes is kept.
     pub fn updated(&self, holder: Option<&NodeId>, responses: &BTreeMap<NodeId, Presence>) -> Self {
         let presence = match holder {
-            // The service still belongs where its data has vanished, because the disk may only be unmounted.
-            Some(holder) => responses.get(holder).copied().max(self.nodes.contains(holder).then_some(self.presence)),
-            None => responses.values().copied().max(),
+            Some(holder) => {
+                let reported = responses.get(holder).copied().unwrap_or_default();
+                let recorded = if self.nodes.contains(holder) { self.presence } else { Presence::Nothing };
+                // If the holder reports less than was recorded, its disk may only be unmounted, so the record stays.
+                reported.max(recorded)
+            }
+            None => responses.values().copied().max().unwrap_or_default(),
         };
-        let presence = presence.unwrap_or_default();
         let has_same_data = |other: Presence| is_same_data(presence, other, holder.is_some());
         let responding = responses.iter().filter(|(_, other)| has_same_data(**other)).map(|(node, _)| node);
+        // A node that has not responded stays in the record, unless the data that it was compared with has changed.
         let silent = self.nodes.iter().filter(|node| presence == self.presence && !responses.contains_key(*node));
         Self { holder: holder.cloned(), presence, nodes: responding.chain(silent).chain(holder).cloned().collect_set() }
     }
@@ -109,7 +123,9 @@ impl Directory {
 fn is_same_data(expected: Presence, other: Presence, has_holder: bool) -> bool {
     match expected {
         Presence::Nothing => false,
+        // Roster created the holder's directory, so another node's is a separate one.
         Presence::Created => !has_holder && other == Presence::Created,
+        // The service has written nothing yet, so any directory that a user has provided will do.
         Presence::Empty if has_holder => matches!(other, Presence::Empty | Presence::Files),
         Presence::Empty | Presence::Files => other == expected,
     }
@@ -154,29 +170,34 @@ impl ClusterState {
 
     /// Describes the data that a replica leaves behind when it moves. Used in events, so the wording must not change.
     pub(super) fn local_data(&self, service: &Service, protocol: u32) -> Vec<String> {
-        let has_anonymous_volumes = service.has_anonymous_volumes();
-        // A single replica moves only to a node that shares its data.
-        let is_never_left =
-            |source: &Path| protocol >= RELEASE_0_8 && service.spec.is_single() && service.spec.keeps_data_in(source);
-        let sources = service.spec.task.writable_sources();
-        let sources = sources.filter(|source| may_be_left_behind(service, source) && !is_never_left(source));
-        let sources: BTreeSet<&Path> = sources.collect_set();
-        let sources = sources.into_iter().map(|source| format!("{} (unless it is shared storage)", source.display()));
-        has_anonymous_volumes.then(|| "its anonymous volumes".to_owned()).into_iter().chain(sources).collect()
+        let anonymous_volumes = service.has_anonymous_volumes().then(|| ANONYMOUS_VOLUMES.to_owned());
+        anonymous_volumes.into_iter().chain(describe_sources_left_behind(service, protocol)).collect()
     }
 
     /// [`Self::local_data`] for messages that are not events, and so may change between releases.
     pub fn local_data_warnings(&self, service: &Service) -> Vec<String> {
-        let (mut data, spec) = (self.local_data(service, PROTOCOL), service.task_spec());
-        if service.tracks_anonymous_volumes() {
-            // Anonymous volumes with data move with their replicas, so the first entry does not apply.
-            data.remove(0);
+        let spec = service.task_spec();
+        // Anonymous volumes that are tracked move with their replicas if they have data.
+        let anonymous_volumes = if !service.has_anonymous_volumes() || service.tracks_anonymous_volumes() {
+            None
         } else if service.has_image_volumes && !spec.has_anonymous_volumes() && spec.volumes().next().is_some() {
             // Nothing records that a named volume has taken the place of an image's `VOLUME`.
-            data[0] += " (unless named volumes cover each VOLUME of its image)";
-        }
-        data
+            Some(format!("{ANONYMOUS_VOLUMES} (unless named volumes cover each VOLUME of its image)"))
+        } else {
+            Some(ANONYMOUS_VOLUMES.to_owned())
+        };
+        anonymous_volumes.into_iter().chain(describe_sources_left_behind(service, PROTOCOL)).collect()
     }
+}
+
+fn describe_sources_left_behind(service: &Service, protocol: u32) -> Vec<String> {
+    // A single replica moves only to a node that shares its data.
+    let is_never_left =
+        |source: &Path| protocol >= RELEASE_0_8 && service.spec.is_single() && service.spec.keeps_data_in(source);
+    let sources = service.spec.task.writable_sources();
+    let sources = sources.filter(|source| may_be_left_behind(service, source) && !is_never_left(source));
+    let sources: BTreeSet<&Path> = sources.collect_set();
+    sources.into_iter().map(|source| format!("{} (unless it is shared storage)", source.display())).collect()
 }
 
 /// Whether a replica can move away from the source: it is not pinned to it, or is pinned automatically and other nodes

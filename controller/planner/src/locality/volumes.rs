@@ -65,7 +65,7 @@ pub(crate) fn pins<'a>(state: &'a ClusterState, service: &'a Service, spec: &'a 
 }
 
 fn bind_mount_pin<'a>(state: &'a ClusterState, service: &'a Service, slot: &Slot, source: &'a Path) -> Pin<'a> {
-    Pin { data: Data::Directory(source), nodes: directories::nodes(state, service, slot, source) }
+    Pin { data: Data::Directory(source), nodes: directories::find_allowed_nodes(state, service, slot, source) }
 }
 
 /// An anonymous volume pins its replica only to a node that all earlier `pins` allow, so that it never blocks a start.

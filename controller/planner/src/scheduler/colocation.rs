@@ -145,7 +145,7 @@ fn decides_group_node(state: &ClusterState, service: &Service, slot: &Slot) -> b
 
 /// The other services that are linked to this one, directly or transitively.
 fn linked_services<'a>(state: &'a ClusterState, service: &'a Service, slot: &Slot, linked: Linked) -> Vec<&'a Service> {
-    let roots = directories::roots(state, service);
+    let roots = directories::list_local_roots(state, service);
     let links_of = |member: &'a Service| links(state, member, slot, &service.id.stack, &roots, linked);
     let others = state.services.values().map(Arc::as_ref).filter(|other| other.id != service.id);
     let others = others.filter(|other| !other.removing && other.is_applied() && other.spec.mode != Mode::Global);

@@ -80,7 +80,7 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, service: &Arc<Service>, desir
         && actions.is_empty()
         && !builder.is_full()
     {
-        verdict::after_preparation(builder, service, &wait);
+        verdict::roll_back_if_unprepared(builder, service, &wait);
     }
     for action in actions {
         if builder.is_full() {

@@ -50,7 +50,7 @@ pub(crate) fn reconcile_service(builder: &mut PlanBuilder, service: &Arc<Service
         return orphan_lost_tasks(builder, service);
     }
     if let Err(wait) = succession::check_prepared(builder, service) {
-        return verdict::after_preparation(builder, service, &wait);
+        return verdict::roll_back_if_unprepared(builder, service, &wait);
     }
     let service = &verdict::reconcile(builder, service);
     let service = &cron::reconcile(builder, service);

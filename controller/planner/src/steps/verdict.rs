@@ -1,4 +1,21 @@
 //! Turns the decisions of [`crate::replica::verdict`] on updates into changes.
+//!
+//! An update replaces a service's *earlier* spec with its *latest* one. These terms describe its state:
+//!
+//! | an update that is | means |
+//! |---|---|
+//! | *on trial* | a failure rolls it back automatically, because the file has `failure_action: rollback` |
+//! | *held* | it replaces no further replicas, because it has failed, has reached its canaries or was paused |
+//! | *untried* | it began while the service had no replicas, and none has completed it since |
+//! | *keeping the earlier spec* | that spec's secrets and networks are retained, so that failing replicas can return to it |
+//! | *provisional* | it is on trial, untried or keeping the earlier spec. [`Change::Settle`] ends that once it is complete |
+//!
+//! For example, `web` has three replicas, and an apply gives it a new image and removes a secret. The first pass pushes
+//! `KeepEarlier`, so that the secret is not deleted together with the last old task. If all new replicas work, a later
+//! pass pushes `Settle`, and the secret goes. If instead they keep exiting until none is up, a pass pushes `HoldUpdate`,
+//! and the failing replicas start again with the old image and its secret. On trial, it pushes `RollBack` instead.
+//!
+//! Each function asks [`judge`] anew, because the changes that this pass has pushed meanwhile can alter the verdict.
 
 use std::sync::Arc;
 
@@ -41,6 +58,8 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, service: &Arc<Service>) -> Ar
         // A rollback that is refused ends the trial, and the update then needs another verdict.
         return reconcile(builder, &Arc::clone(&builder.state.services[id]));
     }
+    // While the update is unfinished, a failing replica may have to return to the earlier spec, which then needs its
+    // secrets and networks.
     let must_keep_earlier = !service.rollout.keeps_earlier() && would_lose_resources(&builder.state, service);
     if update.phase == UpdatePhase::Complete && service.rollout.is_provisional() {
         builder.push(Change::Settle { service: id.clone() });
@@ -72,7 +91,7 @@ fn is_update_over(state: &ClusterState, service: &Service, desired: &DesiredSlot
 }
 
 /// Retries or rolls back an update that has waited for other services, once this pass has reconciled those.
-pub(crate) fn after_peers(builder: &mut PlanBuilder, service: &Service) {
+pub(crate) fn reconcile_after_peers(builder: &mut PlanBuilder, service: &Service) {
     let awaits_peers = !service.rollout.retries.awaited_peers.is_empty();
     let depends_on_peers = awaits_peers || service.rollout.is_on_trial();
     if !depends_on_peers || service.stopped || service.removing || builder.is_full() {
@@ -94,8 +113,10 @@ pub(crate) fn after_peers(builder: &mut PlanBuilder, service: &Service) {
     }
 }
 
-/// Records whether the latest version works, before the service's last tasks are scaled away. If that is not known yet,
-/// and the earlier version has worked, the update stays provisional.
+/// Records whether the latest version works, before a scale-down to zero removes the tasks that show it.
+///
+/// If that version has not lasted yet, and the earlier one has worked, the update stays provisional. When the service is
+/// scaled up again and its replicas fail, they can then still return to the earlier version.
 fn record_scale_to_zero(builder: &mut PlanBuilder, service: &Service, desired: &DesiredSlots) {
     let is_recorded = service.rollout.has_worked() || service.rollout.is_held();
     let needs_record = service.replicas() == Some(0) && !is_recorded;
@@ -118,7 +139,7 @@ fn is_leaving_working_spec(state: &ClusterState, service: &Service) -> bool {
 }
 
 /// Rolls back an update on trial if its replacement cannot start, and waiting would not change that.
-pub(crate) fn after_preparation(builder: &mut PlanBuilder, service: &Service, wait: &Wait) {
+pub(crate) fn roll_back_if_unprepared(builder: &mut PlanBuilder, service: &Service, wait: &Wait) {
     if let Wait::FailedPreparation { task, failure, .. } = wait
         && !failure.is_transient
         && can_roll_back(&builder.state, service)
