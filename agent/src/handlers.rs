@@ -40,7 +40,7 @@ use roster_agent_builder::{BuildInput, Builder, BuilderError};
 use roster_agent_containers::{
     RuntimeError,
     linux::{
-        LinuxRuntime, Seen,
+        LinuxRuntime, RunningContainer,
         live::{LiveError, LiveInput, LiveOutput},
     },
 };
@@ -169,7 +169,7 @@ impl Handlers for HostHandlers {
     }
 
     async fn figures(&self, measure: &wire::Measure) -> wire::Figures {
-        usage::tell(&self.runtime, &self.metric_probes, &self.in_flight, measure).await
+        usage::measure_usage(&self.runtime, &self.metric_probes, &self.in_flight, measure).await
     }
 
     async fn proxy_statistics(&self) -> Result<Option<Statistics>, Failure> {
@@ -420,11 +420,11 @@ async fn of_each(
     runtime: &LinuxRuntime,
     tasks: Vec<String>,
     answers: mpsc::Sender<wire::ContainerAnswer>,
-    look: impl Fn(&Seen) -> io::Result<Answer> + Copy + Send + 'static,
+    look: impl Fn(&RunningContainer) -> io::Result<Answer> + Copy + Send + 'static,
 ) -> Result<(), Failure> {
     for task in tasks {
         let id = TaskId::new(task.as_str()).map_err(|error| Failure::Invalid(error.to_string()))?;
-        let seen = runtime.see(&id);
+        let seen = runtime.find_running(&id);
         let looked = blocking(move || match seen {
             Ok(Some(seen)) => look(&seen).map_err(|error| error.to_string()),
             Ok(None) => Err("it is no longer running".to_owned()),

@@ -375,7 +375,7 @@ impl<S: Handlers> Sessions<S> {
             warn!("{error}; private ports may reject clients in this host's subnets");
             Vec::new()
         });
-        let found = self.cdi.look();
+        let found = self.cdi.refresh();
         let mut warnings = [self.warnings.borrow().as_slice(), &found.problems].concat();
         warnings.extend(self.address_warning());
         warnings.extend(self.duplicates.warnings(Instant::now()));

@@ -275,7 +275,7 @@ impl Control for Api {
                 true => watch::all_tasks(&state, &selection, &clock),
                 false => watch::current_tasks(&state, &selection, &clock),
             };
-            let (mut faults, mut held) = (faults::reported(&state), rollouts::held(&state, &selection));
+            let (mut faults, mut held) = (faults::list_for_response(&state), rollouts::held(&state, &selection));
             let mut warning = state.lost_changes.warning(clock.now);
             let mut next_runs = watch::next_runs(&state, &selection, &clock);
             let answers = Pages::of(tasks).map(|tasks| {
@@ -300,7 +300,8 @@ impl Control for Api {
         let mut connections = member_problems::node_connections(&self.cluster, peers, &state).await;
         let mut settling = placement::settling(&state, &self.cluster.clock(&state));
         Ok(reply::stream(&self.shutdown, async move |replies| {
-            let (mut brake, mut faults) = (state.brake.as_ref().map(cluster::brake_to_wire), faults::reported(&state));
+            let (mut brake, mut faults) =
+                (state.brake.as_ref().map(cluster::brake_to_wire), faults::list_for_response(&state));
             let nodes = state.nodes.values().map(|node| wire::Node::from(node.as_ref().clone()));
             let answers = Pages::of(nodes).map(|nodes| {
                 let loads = nodes.iter().filter_map(|node| NodeId::new(node.id.as_str()).ok());

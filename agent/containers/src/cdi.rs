@@ -32,7 +32,7 @@ const MAX_DEVICES: usize = 1024;
 pub struct Cdi {
     /// Later directories take precedence.
     dirs: Vec<PathBuf>,
-    seen: Mutex<(Vec<Candidate>, Arc<Found>)>,
+    seen: Mutex<(Vec<Candidate>, Arc<DeviceIndex>)>,
 }
 
 /// A file and the stamp that detects changes to it: inode, size, and mtime in seconds and nanoseconds.
@@ -46,8 +46,8 @@ struct Candidate {
 
 /// The devices that the files describe.
 #[derive(Debug, Default)]
-pub struct Found {
-    devices: BTreeMap<String, Described>,
+pub struct DeviceIndex {
+    devices: BTreeMap<String, DeviceEntry>,
     /// Per file, the edits that apply to all of its devices.
     shared: Vec<Edits>,
     /// For each unusable file, the reason and the remedy.
@@ -55,9 +55,9 @@ pub struct Found {
 }
 
 #[derive(Debug)]
-struct Described {
+struct DeviceEntry {
     rank: usize,
-    /// Index into [`Found::shared`].
+    /// Index into [`DeviceIndex::shared`].
     file: usize,
     edits: Edits,
 }
@@ -159,12 +159,12 @@ impl Cdi {
     }
 
     /// Returns the current devices, reloading the files if they have changed.
-    pub fn look(&self) -> Arc<Found> {
+    pub fn refresh(&self) -> Arc<DeviceIndex> {
         let candidates: Vec<Candidate> =
             self.dirs.iter().enumerate().flat_map(|(rank, dir)| candidates(dir, rank)).collect();
         let mut seen = self.seen.lock();
         if seen.0 != candidates {
-            let found = Arc::new(Found::of(&candidates));
+            let found = Arc::new(DeviceIndex::of(&candidates));
             *seen = (candidates, found);
         }
         seen.1.clone()
@@ -188,7 +188,7 @@ fn candidates(dir: &Path, rank: usize) -> Vec<Candidate> {
     paths.into_iter().map(candidate).collect()
 }
 
-impl Found {
+impl DeviceIndex {
     fn of(candidates: &[Candidate]) -> Self {
         let mut found = Self::default();
         for Candidate { path, rank, .. } in candidates {
@@ -207,7 +207,7 @@ impl Found {
             let name = format!("{}={name}", content.kind);
             rules::cdi_device(&name).map_err(|unfit| unfit.what)?;
             let is_taken = self.devices.get(&name).is_some_and(|other| other.rank == rank);
-            let described = Described { rank, file: self.shared.len(), edits };
+            let described = DeviceEntry { rank, file: self.shared.len(), edits };
             if is_taken || devices.insert(name.clone(), described).is_some() {
                 return Err(format!("{name} is described twice in this directory"));
             }
@@ -314,7 +314,7 @@ containerEdits:
     fn device_and_file_edits_are_applied_once() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("nvidia.yaml"), NVIDIA).unwrap();
-        let found = Cdi::new(vec![dir.path().into()]).look();
+        let found = Cdi::new(vec![dir.path().into()]).refresh();
         assert_eq!(
             (found.names().join(" "), &found.problems[..]),
             ("nvidia.com/gpu=0 nvidia.com/gpu=all".into(), &[][..])
@@ -340,7 +340,7 @@ containerEdits:
             )
         };
         let cdi = Cdi::new(vec![low.clone(), high.clone()]);
-        assert_eq!(cdi.look().names(), [""; 0]);
+        assert_eq!(cdi.refresh().names(), [""; 0]);
         put(low.join("1.json"), &file(r#"{"env": ["A=low"]}"#));
         put(low.join("2.json"), &file("{}"));
         put(low.join("3.yaml"), "kind: [");
@@ -348,12 +348,12 @@ containerEdits:
         put(low.join("5.yaml"), &"#".repeat(2 << 20));
         put(low.join("6.json"), &file("{}").replace("a.b/c", "c"));
         put(low.join("7.txt"), "notes");
-        let env = |found: &Found| found.edits(&["a.b/c=0".into()]).unwrap().env.concat();
-        let found = cdi.look();
+        let env = |found: &DeviceIndex| found.edits(&["a.b/c=0".into()]).unwrap().env.concat();
+        let found = cdi.refresh();
         assert_eq!(env(&found), "A=low");
         insta::assert_snapshot!(found.problems.join("\n").replace(&low.display().to_string(), "DIR"));
         // A later directory takes precedence, and is rescanned.
         put(high.join("1.json"), &file(r#"{"env": ["A=high"]}"#));
-        assert_eq!(env(&cdi.look()), "A=high");
+        assert_eq!(env(&cdi.refresh()), "A=high");
     }
 }

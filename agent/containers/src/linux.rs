@@ -69,7 +69,7 @@ pub use roster_shim::throttle::OrderError;
 pub use self::{
     apparmor::has_default_apparmor,
     containers::{
-        Seen,
+        RunningContainer,
         reservations::ReservationMonitor,
         snapshot_pause::{PauseError, PausedData, SnapshotPause},
     },
@@ -179,8 +179,8 @@ impl LinuxRuntime {
     }
 
     /// The init process, cgroup and disk of a container, if it is running.
-    pub fn see(&self, task: &TaskId) -> Result<Option<Seen>, RuntimeError> {
-        self.containers.see(task)
+    pub fn find_running(&self, task: &TaskId) -> Result<Option<RunningContainer>, RuntimeError> {
+        self.containers.find_running(task)
     }
 
     /// The listening TCP sockets in a container's network namespace.

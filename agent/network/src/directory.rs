@@ -69,7 +69,7 @@ pub struct RemoteHosts {
     pub announced: Option<BTreeSet<Ipv4Addr>>,
     pub hosts: BTreeMap<Ipv4Addr, Host>,
     /// Maps a container's address to its host.
-    pub ways: BTreeMap<Ipv4Addr, Ipv4Addr>,
+    pub container_routes: BTreeMap<Ipv4Addr, Ipv4Addr>,
     /// Maps the same addresses to their tasks, because a replacement may take over an address.
     pub tasks: BTreeMap<Ipv4Addr, TaskId>,
     /// Networks that have no container on this host, but that published ports forward to.
@@ -123,7 +123,7 @@ impl RemoteHosts {
         if let Some(own) = self.own
             && self.hosts.remove(&own).is_some()
         {
-            self.ways.retain(|_, host| *host != own);
+            self.container_routes.retain(|_, host| *host != own);
         }
     }
 }

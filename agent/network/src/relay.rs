@@ -67,24 +67,25 @@ async fn serve(listener: Arc<TcpListener>) {
     if let Ok((_, most)) = getrlimit(Resource::RLIMIT_NOFILE) {
         let _ = setrlimit(Resource::RLIMIT_NOFILE, most, most);
     }
-    let places = Arc::new(Semaphore::new(MAX_CONCURRENT));
+    let permits = Arc::new(Semaphore::new(MAX_CONCURRENT));
     loop {
-        let place = places.clone().acquire_owned().await.expect("the semaphore is never closed");
+        let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
         let Ok((client, _)) = listener.accept().await else {
             sleep(PAUSE).await;
             continue;
         };
         tokio::spawn(async move {
             // Either side may disconnect; the other side's connection is then closed.
-            let _ = carry(client).await;
-            drop(place);
+            let _ = forward(client).await;
+            drop(permit);
         });
     }
 }
 
-async fn carry(mut client: TcpStream) -> io::Result<()> {
-    let meant = getsockopt(&client, Ip6tOriginalDst)?;
-    let (address, port) = (Ipv6Addr::from(meant.sin6_addr.s6_addr), u16::from_be(meant.sin6_port));
+async fn forward(mut client: TcpStream) -> io::Result<()> {
+    let original_destination = getsockopt(&client, Ip6tOriginalDst)?;
+    let (address, port) =
+        (Ipv6Addr::from(original_destination.sin6_addr.s6_addr), u16::from_be(original_destination.sin6_port));
     // A direct connection to the relay's port has no published destination.
     if port == client.local_addr()?.port() {
         return Ok(());

@@ -211,7 +211,7 @@ impl Router {
         }
         routing.has_directory.send_replace(true);
         if self.keyring.use_next_key(&directory.remote_hosts).await? && directory.remote_hosts.encrypted {
-            routing.may_lack_key = directory.remote_hosts.ways.values().copied().collect_set();
+            routing.may_lack_key = directory.remote_hosts.container_routes.values().copied().collect_set();
         }
         self.firewall.allow_tunnel_hosts(&directory.remote_hosts).await?;
         if directory.is_empty() && !self.config.router_directory().exists() {
@@ -276,8 +276,8 @@ impl Router {
 
     async fn update(&self, router: &mut OpenRouter, routing: &mut Routing) -> Result<Unrouted, NetworkError> {
         let networks = routing.networks();
-        let ways = tunnel::ways(&routing.directory.remote_hosts, networks.values());
-        self.update_tunnel(router, routing, &ways).await;
+        let container_routes = tunnel::container_routes(&routing.directory.remote_hosts, networks.values());
+        self.update_tunnel(router, routing, &container_routes).await;
         let subnets: BTreeSet<Subnet> = networks.values().flat_map(|settings| &settings.subnets).copied().collect_set();
         let unrouted = self.route_networks(router, &networks).await?;
         let directory = backends::filter_directory(&routing.directory, &routing.unresponsive_addresses());
@@ -293,7 +293,7 @@ impl Router {
             if self.apply_table(routing, table, Some(router)).await { redirects } else { Redirects::default() };
         router.load(rules.redirecting(&redirects, router.address)).await?;
         routing.proxy.redirects = redirects;
-        if let Err(error) = self.prune_tunnel(router, &routing.directory.remote_hosts, &ways).await {
+        if let Err(error) = self.prune_tunnel(router, &routing.directory.remote_hosts, &container_routes).await {
             warn!("{}; the next change tries again", Chain(&error));
         }
         for subnet in router.subnets.difference(&subnets).copied().collect::<Vec<_>>() {
@@ -306,9 +306,14 @@ impl Router {
     }
 
     /// Sets up the tunnel to other hosts. A failure is only recorded, because local networking works without it.
-    async fn update_tunnel(&self, router: &mut OpenRouter, routing: &mut Routing, ways: &BTreeMap<IpAddr, IpAddr>) {
+    async fn update_tunnel(
+        &self,
+        router: &mut OpenRouter,
+        routing: &mut Routing,
+        container_routes: &BTreeMap<IpAddr, IpAddr>,
+    ) {
         let RemoteHosts { own, port, encrypted, .. } = routing.directory.remote_hosts;
-        match (self.reach(router, &routing.directory.remote_hosts, ways).await, own) {
+        match (self.reach(router, &routing.directory.remote_hosts, container_routes).await, own) {
             (Ok(()), Some(_)) => routing.tunnel_error = None,
             (Err(error), Some(own)) => {
                 let why = Chain(&error).to_string();

@@ -123,7 +123,7 @@ impl Sampler {
         set: &AssignmentSet,
     ) -> Option<BTreeMap<String, wire::UsagePoint>> {
         let host = host::counters(data_dir)?;
-        let measure = |task: &TaskId| stats::read_usage(&runtime.see(task).ok()??, host.host).ok();
+        let measure = |task: &TaskId| stats::read_usage(&runtime.find_running(task).ok()??, host.host).ok();
         let now = set.tasks.keys().filter_map(|task| Some((task.clone(), measure(task)?))).collect_map();
         // The previous counters remain for a task whose measurement has failed.
         self.tasks.retain(|task, _| set.tasks.contains_key(task));

@@ -18,7 +18,7 @@ use nix::{
     fcntl::{OFlag, OpenHow, ResolveFlag, openat2},
     sys::stat::Mode,
 };
-use roster_agent_containers::linux::Seen;
+use roster_agent_containers::linux::RunningContainer;
 
 /// Maximum number of processes read per container.
 pub(super) const MAX_PROCESSES: usize = 2_000;
@@ -53,14 +53,14 @@ pub(super) struct Stat {
 }
 
 /// Returns up to [`MAX_PROCESSES`] processes, sorted by PID, and the total number.
-pub(super) fn all(seen: &Seen) -> io::Result<(Vec<Process>, usize)> {
+pub(super) fn all(seen: &RunningContainer) -> io::Result<(Vec<Process>, usize)> {
     let pids = seen.cgroup.processes()?;
     let found = pids.iter().take(MAX_PROCESSES).filter_map(|pid| u32::try_from(*pid).ok());
     Ok((found.filter_map(|pid| one(seen, pid)).collect(), pids.len()))
 }
 
 /// Reads one process. `None` if it has exited.
-fn one(seen: &Seen, pid: u32) -> Option<Process> {
+fn one(seen: &RunningContainer, pid: u32) -> Option<Process> {
     let stat = Stat::parse(&fs::read(format!("/proc/{pid}/stat")).ok()?)?;
     // The status has the process's name, which need not be UTF-8.
     let status = String::from_utf8_lossy_owned(fs::read(format!("/proc/{pid}/status")).ok()?);
@@ -73,7 +73,7 @@ fn one(seen: &Seen, pid: u32) -> Option<Process> {
 }
 
 /// Whether the PID still belongs to the container and has not been reused.
-pub(super) fn is_of(seen: &Seen, pid: u32) -> bool {
+pub(super) fn is_of(seen: &RunningContainer, pid: u32) -> bool {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     groups.lines().any(|line| line.split('/').any(|name| name == seen.task.as_str()))
 }
@@ -124,7 +124,7 @@ pub(super) fn uid_inside(map: &str, outside: u32) -> Option<u32> {
 }
 
 /// The contents of the container's passwd file, if it is a regular file.
-pub(super) fn passwd(seen: &Seen) -> io::Result<String> {
+pub(super) fn passwd(seen: &RunningContainer) -> io::Result<String> {
     let directory = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     let root = nix::fcntl::open(Path::new(&format!("/proc/{}/root", seen.init.pid)), directory, Mode::empty())?;
     if !seen.init.is_running() {

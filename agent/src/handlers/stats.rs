@@ -5,7 +5,7 @@
 
 use std::{fs, io};
 
-use roster_agent_containers::linux::{LinuxRuntime, Seen};
+use roster_agent_containers::linux::{LinuxRuntime, RunningContainer};
 use roster_proto::wire::{self, container_answer::Answer, usage};
 use roster_runtime::cgroup::{BlkioEntry, Stats};
 use roster_shim::clock::BootTime;
@@ -29,7 +29,7 @@ pub(super) async fn measure(
     of_each(runtime, tasks, answers, move |seen| read_usage(seen, host).map(|usage| Answer::Usage(usage.into()))).await
 }
 
-pub(super) fn read_usage(seen: &Seen, host: Option<usage::Host>) -> io::Result<wire::Usage> {
+pub(super) fn read_usage(seen: &RunningContainer, host: Option<usage::Host>) -> io::Result<wire::Usage> {
     let stats = seen.cgroup.basic_stats();
     let counts = (stats.cpu.usage.total, stats.blkio.io_service_bytes_recursive.as_deref().map(blocks));
     // Read the processes only if the cgroups lack a value.
@@ -61,7 +61,7 @@ pub(super) fn read_usage(seen: &Seen, host: Option<usage::Host>) -> io::Result<w
 }
 
 /// The container's CPU time in nanoseconds.
-pub(super) fn cpu_time(seen: &Seen) -> io::Result<u64> {
+pub(super) fn cpu_time(seen: &RunningContainer) -> io::Result<u64> {
     match seen.cgroup.basic_stats().cpu.usage.total {
         Some(time) => Ok(time),
         None => Ok(times(&all(seen)?.0)),
@@ -102,7 +102,7 @@ fn blocks_of(processes: &[Process]) -> Option<usage::Traffic> {
 }
 
 /// Network traffic. `None` on the host network, whose traffic is not the container's.
-fn network(seen: &Seen) -> Option<usage::Traffic> {
+fn network(seen: &RunningContainer) -> Option<usage::Traffic> {
     let namespace = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/net")).ok();
     let pid = seen.init.pid.to_string();
     if namespace(&pid)? == namespace("self")? {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fs, io};
 
 use nix::unistd::{SysconfVar, sysconf};
-use roster_agent_containers::linux::{LinuxRuntime, Seen};
+use roster_agent_containers::linux::{LinuxRuntime, RunningContainer};
 use roster_model::collect::CollectBTree;
 use roster_proto::wire::{self, container_answer::Answer};
 use roster_shim::clock::BootTime;
@@ -23,7 +23,7 @@ pub(super) async fn list(
     of_each(runtime, tasks, answers, |seen| read_processes(seen).map(Answer::Processes)).await
 }
 
-fn read_processes(seen: &Seen) -> io::Result<wire::Processes> {
+fn read_processes(seen: &RunningContainer) -> io::Result<wire::Processes> {
     let (found, count) = all(seen)?;
     // Without a passwd file, the container's users have no names.
     let passwd = passwd(seen).unwrap_or_default();

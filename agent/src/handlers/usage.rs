@@ -1,11 +1,14 @@
 //! Cumulative resource usage of the host and selected containers, which the controller compares from second to second.
+//!
+//! For example, `web` is autoscaled by its requests. The controller's [`wire::Measure`] then names its tasks on this
+//! node, and each report has their request counters and the time. The controller divides the differences.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-use roster_agent_containers::linux::{LinuxRuntime, Seen};
+use roster_agent_containers::linux::{LinuxRuntime, RunningContainer};
 use roster_agent_network::Destinations;
 use roster_model::{collect::CollectBTree, id::TaskId};
 use roster_proto::wire::{self, autoscale::Measure, task_figure::Figure};
@@ -20,7 +23,8 @@ use super::{
 };
 use crate::health::metric::MetricProbes;
 
-pub(super) async fn tell(
+/// Reads the counters that the controller has asked for.
+pub(super) async fn measure_usage(
     runtime: &Arc<LinuxRuntime>,
     probes: &MetricProbes,
     counter: &InFlightCounter,
@@ -28,39 +32,45 @@ pub(super) async fn tell(
 ) -> wire::Figures {
     // The proxy may be slow to respond, so it comes before the other counters, which must match the report's time.
     let proxy = if measure.proxy { proxy::figures(runtime).await } else { None };
-    let asked = measure.tasks.iter().filter_map(|task| Some((TaskId::new(task.task.as_str()).ok()?, task.measure())));
-    let asked: BTreeMap<TaskId, Measure> = asked.collect_map();
-    let counted: BTreeSet<TaskId> =
-        asked.iter().filter(|(_, measure)| **measure == Measure::Requests).map(|(task, _)| task.clone()).collect_set();
+    let requested =
+        measure.tasks.iter().filter_map(|task| Some((TaskId::new(task.task.as_str()).ok()?, task.measure())));
+    let requested: BTreeMap<TaskId, Measure> = requested.collect_map();
+    let counted: BTreeSet<TaskId> = requested
+        .iter()
+        .filter(|(_, measure)| **measure == Measure::Requests)
+        .map(|(task, _)| task.clone())
+        .collect_set();
     let requests = runtime.count_requests(&counted).await;
     let requests = requests.map_err(|error| format!("requests cannot be counted: {}", Chain(&error)));
-    let refused = refused_connections(runtime, &measure.services).await;
+    let refused = count_refused_connections(runtime, &measure.services).await;
     // A task that is not running has no measurement, which is not an error.
-    let seen = asked.into_iter().filter_map(|(task, measure)| Some((runtime.see(&task).ok()??, measure)));
-    let seen: Vec<(Seen, Measure)> = seen.collect();
-    let servers = seen.iter().filter(|(_, measure)| matches!(measure, Measure::Requests | Measure::Concurrency));
-    let servers = servers.map(|(seen, _)| seen.task.clone()).collect();
+    let running =
+        requested.into_iter().filter_map(|(task, measure)| Some((runtime.find_running(&task).ok()??, measure)));
+    let running: Vec<(RunningContainer, Measure)> = running.collect();
+    let servers = running.iter().filter(|(_, measure)| matches!(measure, Measure::Requests | Measure::Concurrency));
+    let servers = servers.map(|(container, _)| container.task.clone()).collect();
     let in_flight = counter.count(&**runtime, servers).await;
-    let mut wanted = measure.metrics.clone();
-    wanted
-        .retain(|metric| TaskId::new(metric.task.as_str()).is_ok_and(|task| matches!(runtime.see(&task), Ok(Some(_)))));
-    let metrics = probes.poll(runtime, &wanted);
+    let mut running_metrics = measure.metrics.clone();
+    running_metrics.retain(|metric| {
+        TaskId::new(metric.task.as_str()).is_ok_and(|task| matches!(runtime.find_running(&task), Ok(Some(_))))
+    });
+    let metrics = probes.poll(runtime, &running_metrics);
     blocking(move || {
-        let figure = |(seen, measure): &(Seen, Measure)| {
+        let figure = |(container, measure): &(RunningContainer, Measure)| {
             let figure = match measure {
                 Measure::Requests => match &requests {
-                    Ok(counts) => counts.get(&seen.task).copied().map(Figure::Value),
+                    Ok(counts) => counts.get(&container.task).copied().map(Figure::Value),
                     Err(error) => Some(Figure::Missing(error.clone())),
                 },
-                Measure::Concurrency => Some(match in_flight.get(seen.task.as_str())? {
+                Measure::Concurrency => Some(match in_flight.get(container.task.as_str())? {
                     Ok(count) => Figure::Value(count.all),
                     Err(error) => Figure::Missing(format!("its connections cannot be read: {error}")),
                 }),
-                measure => Some(used(seen, *measure)),
+                measure => Some(read_container_counter(container, *measure)),
             };
-            figure.map(|figure| wire::TaskFigure { task: seen.task.to_string(), figure: Some(figure) })
+            figure.map(|figure| wire::TaskFigure { task: container.task.to_string(), figure: Some(figure) })
         };
-        let tasks = seen.iter().filter_map(figure).collect();
+        let tasks = running.iter().filter_map(figure).collect();
         let at = u64::try_from(BootTime::now().0.as_micros()).unwrap_or(u64::MAX);
         let counts = in_flight.iter().filter_map(|(task, count)| Some((task.clone(), *count.as_ref().ok()?)));
         let from_hosts = counts.clone().filter(|(_, count)| count.from_hosts > 0);
@@ -80,7 +90,10 @@ pub(super) async fn tell(
 }
 
 /// Without these counts, the autoscaler still has those of the replicas.
-async fn refused_connections(runtime: &LinuxRuntime, services: &[wire::measure::Service]) -> BTreeMap<String, u64> {
+async fn count_refused_connections(
+    runtime: &LinuxRuntime,
+    services: &[wire::measure::Service],
+) -> BTreeMap<String, u64> {
     let mut counted = BTreeMap::new();
     for wire::measure::Service { service, addresses, ports } in services {
         let addresses = addresses.iter().flat_map(|address| address.parse()).collect();
@@ -98,14 +111,14 @@ async fn refused_connections(runtime: &LinuxRuntime, services: &[wire::measure::
     }
 }
 
-fn used(seen: &Seen, measure: Measure) -> Figure {
+fn read_container_counter(container: &RunningContainer, measure: Measure) -> Figure {
     let (value, missing) = match measure {
-        Measure::Cpu => (stats::cpu_time(seen).ok(), "its processes cannot be read"),
+        Measure::Cpu => (stats::cpu_time(container).ok(), "its processes cannot be read"),
         Measure::Memory => {
-            (stats::used(&seen.cgroup.basic_stats()), "this host's kernel does not count containers' memory")
+            (stats::used(&container.cgroup.basic_stats()), "this host's kernel does not count containers' memory")
         }
         Measure::Pressure => {
-            let waited = seen.cgroup.basic_stats().cpu.psi.map(|psi| psi.some.total);
+            let waited = container.cgroup.basic_stats().cpu.psi.map(|psi| psi.some.total);
             (
                 waited,
                 "this host's kernel does not report CPU pressure (PSI): boot it with psi=1 and cgroup v2, or measure cpu",

@@ -15,7 +15,7 @@ const LONG: Duration = Duration::from_secs(3600);
 const FIFTH: Squeeze = Squeeze::Cpus(200_000_000);
 
 fn quota(host: &Host, name: &str) -> Quota {
-    let seen = host.containers.see(&task(name)).expect("seen").expect("it runs");
+    let seen = host.containers.find_running(&task(name)).expect("seen").expect("it runs");
     seen.cgroup.quota().expect("a quota")
 }
 
@@ -60,7 +60,7 @@ async fn a_limit_that_was_set_meanwhile_stays() {
     host.start("web", sh("sleep 1000")).await.expect("runs");
     host.containers.squeeze(&task("web"), "1a", FIFTH, LONG).expect("begun");
     let newer = Quota::of(700_000_000, quota(&host, "web").period);
-    let cgroup = host.containers.see(&task("web")).expect("seen").expect("it runs").cgroup;
+    let cgroup = host.containers.find_running(&task("web")).expect("seen").expect("it runs").cgroup;
     cgroup.set_quota(newer).expect("set");
     host.containers.end_squeeze("1a").expect("ended");
     assert_eq!(quota(&host, "web"), newer);

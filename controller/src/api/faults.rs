@@ -1,5 +1,8 @@
 //! Fault injection API. A fault is recorded in the state first, because a partitioned node cannot be queried and may be
 //! this controller's own host. The node then receives the fault with its duration, and ends it without further contact.
+//!
+//! For example, `rctl fault cut h2 --for 30s` becomes a [`Fault`] that begins after [`HEAD_START`]. Once that is in the
+//! log, h2 gets the order to drop its packets after that delay, for 30 s. Its response still reaches the caller.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,14 +17,16 @@ use roster_controller_core::state::{
 };
 use roster_model::{
     collect::CollectBTree,
-    fault::{Fault, LIMIT, Side, Slowness, USUAL_LIMIT, What, first_linked, peers},
+    fault::{Fault, FaultKind, LIMIT, Side, Slowness, USUAL_LIMIT, first_linked, peers},
     id::{FaultId, NodeId},
     node::NodeState,
     time::Timestamp,
 };
 use roster_proto::{
     convert::fault::squeeze,
-    wire::{self, begin_fault_request::Fault as Wanted, fault_order, fault_to_begin, faults_server::Faults, request},
+    wire::{
+        self, begin_fault_request::Fault as Requested, fault_order, fault_to_begin, faults_server::Faults, request,
+    },
 };
 use sha2::{Digest, Sha256};
 use tonic::{Request, Response, Status};
@@ -50,12 +55,12 @@ impl Faults for Api {
         let state = self.cluster.read();
         let id = requester.request_id.as_deref();
         let again = id.is_some_and(|id| state.has_answered(id));
-        let fault = planned(&state, request.into_inner(), id, by, self.cluster.now())?;
+        let fault = build_fault(&state, request.into_inner(), id, by, self.cluster.now())?;
         self.cluster.change_for(requester, Command::BeginFault { fault: Box::new(fault.clone()) }).await?;
         let state = self.cluster.read();
         // For a retried request, the first attempt's fault applies. Nothing is killed twice.
         let known = state.faults.get(&fault.id).filter(|known| known.lasts());
-        if let (What::Drain { node }, None) = (&fault.what, known) {
+        if let (FaultKind::Drain { node }, None) = (&fault.what, known) {
             let text = format!("cannot drain {node}, which is not active: `rctl node activate {node}`");
             return Err(Status::failed_precondition(text));
         }
@@ -72,7 +77,7 @@ impl Faults for Api {
         let (id, lasts) = (FaultId::new(request.id.clone()).map_err(invalid_id)?, Duration::from_micros(request.lasts));
         let fault = self.cluster.read().faults.get(&id).cloned();
         let fault = fault.ok_or_else(|| Status::not_found(format!("fault {id} has ended: see `rctl events`")))?;
-        let is_link = matches!(fault.what, What::Link { slowness: Some(_), .. });
+        let is_link = matches!(fault.what, FaultKind::Link { slowness: Some(_), .. });
         if !is_link || !(Duration::from_secs(1)..=USUAL_LIMIT).contains(&lasts) {
             return Err(Status::invalid_argument("only a slowed link can be renewed, for a second to ten minutes"));
         }
@@ -93,7 +98,7 @@ impl Faults for Api {
     async fn end(&self, request: Request<wire::EndFaultsRequest>) -> Reply<wire::EndFaultsResponse> {
         let requester = requester(&request)?;
         let by = requester.name();
-        let wanted = named(&self.cluster.read(), &request.into_inner().ids)?;
+        let wanted = find_by_prefix(&self.cluster.read(), &request.into_inner().ids)?;
         let asked = wanted.iter().map(|fault| order_all(&self.broker, fault.what.agents(), end(&fault.id)));
         let mut response = wire::EndFaultsResponse::default();
         let mut ended = BTreeSet::new();
@@ -124,7 +129,7 @@ impl Faults for Api {
         let silent = nodes.iter().filter(is_silent).map(ToString::to_string).collect();
         // The rctl of 0.7.0 injects faults of links only with this flag.
         let supports_links = true;
-        Ok(Response::new(wire::ListFaultsResponse { faults: reported(&state), silent, supports_links }))
+        Ok(Response::new(wire::ListFaultsResponse { faults: list_for_response(&state), silent, supports_links }))
     }
 }
 
@@ -134,7 +139,7 @@ impl Api {
     async fn carry_out(&self, state: &ClusterState, fault: &Fault) -> Result<(), Status> {
         let (mut asked, mut begun, mut refused, mut silent) = (Vec::new(), BTreeSet::new(), None, None);
         for node in fault.what.agents() {
-            match to_node(state, fault, node, self.cluster.now()) {
+            match build_order(state, fault, node, self.cluster.now()) {
                 Ok(begin) => {
                     asked.push(async move { (node, order(&self.broker, node, fault_order::Order::Begin(begin)).await) })
                 }
@@ -165,7 +170,7 @@ impl Api {
 }
 
 /// The active faults, ordered by expiry.
-pub(super) fn reported(state: &ClusterState) -> Vec<wire::Fault> {
+pub(super) fn list_for_response(state: &ClusterState) -> Vec<wire::Fault> {
     let mut faults: Vec<&Arc<Fault>> = state.faults.values().filter(|fault| fault.is_listed()).collect();
     faults.sort_by_key(|fault| fault.until);
     faults.into_iter().map(|fault| Fault::clone(fault).into()).collect()
@@ -204,14 +209,14 @@ fn end(id: &FaultId) -> fault_order::Order {
 }
 
 /// Finds faults by id or id prefix. Without ids, returns all active faults.
-fn named(state: &ClusterState, ids: &[String]) -> Result<Vec<Arc<Fault>>, Status> {
+fn find_by_prefix(state: &ClusterState, ids: &[String]) -> Result<Vec<Arc<Fault>>, Status> {
     if ids.is_empty() {
         return Ok(state.faults.values().filter(|fault| fault.is_listed()).cloned().collect());
     }
     let mut found = BTreeMap::new();
     for id in ids {
-        let mut meant = state.faults.values().filter(|fault| !id.is_empty() && fault.id.as_str().starts_with(&**id));
-        match (meant.next(), meant.next()) {
+        let mut matching = state.faults.values().filter(|fault| !id.is_empty() && fault.id.as_str().starts_with(&**id));
+        match (matching.next(), matching.next()) {
             (Some(fault), None) => _ = found.insert(fault.id.clone(), fault.clone()),
             (Some(_), Some(_)) => {
                 return Err(Status::invalid_argument(format!("several faults begin with {id:?}: write more of it")));
@@ -226,7 +231,7 @@ fn named(state: &ClusterState, ids: &[String]) -> Result<Vec<Arc<Fault>>, Status
 }
 
 /// Validates the request and resolves it to a fault.
-fn planned(
+fn build_fault(
     state: &ClusterState,
     request: wire::BeginFaultRequest,
     id: Option<&str>,
@@ -235,9 +240,9 @@ fn planned(
 ) -> Result<Fault, Status> {
     let wire::BeginFaultRequest { fault, lasts, long } = request;
     let lasts = Duration::from_micros(lasts);
-    let what = meant(state, fault.ok_or_else(|| Status::invalid_argument("field fault: is missing"))?)?;
+    let what = resolve_kind(state, fault.ok_or_else(|| Status::invalid_argument("field fault: is missing"))?)?;
     let begins = match what {
-        What::Squeeze { .. } | What::Drain { .. } | What::Link { slowness: Some(_), .. } => now,
+        FaultKind::Squeeze { .. } | FaultKind::Drain { .. } | FaultKind::Link { slowness: Some(_), .. } => now,
         _ => now.plus(HEAD_START),
     };
     let (limit, most) = match long {
@@ -245,59 +250,59 @@ fn planned(
         false => (USUAL_LIMIT, "at most ten minutes, unless you ask for a long one (--long)"),
     };
     match what {
-        What::Kill { .. } if !lasts.is_zero() => {
+        FaultKind::Kill { .. } if !lasts.is_zero() => {
             return Err(Status::invalid_argument("field lasts: a kill has no duration"));
         }
-        What::Kill { .. } => {}
+        FaultKind::Kill { .. } => {}
         _ if lasts < Duration::from_secs(1) => {
             return Err(Status::invalid_argument("a fault lasts for at least a second"));
         }
         _ if lasts > limit => return Err(Status::invalid_argument(format!("a fault lasts for {most}"))),
         _ => {}
     }
-    Ok(Fault { id: minted(id)?, what, by, since: begins, until: begins.plus(lasts) })
+    Ok(Fault { id: derive_id(id)?, what, by, since: begins, until: begins.plus(lasts) })
 }
 
-fn meant(state: &ClusterState, wanted: Wanted) -> Result<What, Status> {
+fn resolve_kind(state: &ClusterState, wanted: Requested) -> Result<FaultKind, Status> {
     let node = |name: String| {
         let node = NodeId::new(name).map_err(invalid_id)?;
         if state.nodes.contains_key(&node) { Ok(node) } else { Err(refused(CommandError::NoSuchNode(node))) }
     };
     Ok(match wanted {
-        Wanted::Cut(wire::CutFault { node: one, from }) => {
+        Requested::Cut(wire::CutFault { node: one, from }) => {
             let (one, from) = (node(one)?, from.map(node).transpose()?);
             if from.as_ref() == Some(&one) {
                 return Err(Status::invalid_argument(format!("{one} cannot be cut off from itself")));
             }
-            What::Cut { node: one, from }
+            FaultKind::Cut { node: one, from }
         }
-        Wanted::Slow(slow) => {
-            What::Slow { node: node(slow.node.clone())?, slowness: slow.try_into().map_err(malformed)? }
+        Requested::Slow(slow) => {
+            FaultKind::Slow { node: node(slow.node.clone())?, slowness: slow.try_into().map_err(malformed)? }
         }
-        Wanted::Squeeze(wire::SqueezeFault { target, nano_cpus, freeze }) => {
+        Requested::Squeeze(wire::SqueezeFault { target, nano_cpus, freeze }) => {
             let squeeze = squeeze(nano_cpus, freeze).map_err(malformed)?;
             let task = targets::one(state, &target)?;
             if freeze && state.task_spec(&task).is_some_and(|spec| spec.is_leased()) {
                 return Err(refused(CommandError::PausedSingleton(task.name())));
             }
             let node = task.node.clone().ok_or_else(|| Status::failed_precondition("the task has no node"))?;
-            What::Squeeze { node, task: task.id.clone(), name: task.name(), squeeze }
+            FaultKind::Squeeze { node, task: task.id.clone(), name: task.name(), squeeze }
         }
-        Wanted::Link(wire::LinkFault { side, other, slow }) => {
+        Requested::Link(wire::LinkFault { side, other, slow }) => {
             let sides = [side, other].map(|name| Side::select(&name, state.nodes.values().map(|node| &**node)));
             let node = first_linked(&sides).map_err(|error| Status::failed_precondition(error.to_string()))?.clone();
-            What::Link { node, sides, slowness: slow.map(Slowness::try_from).transpose().map_err(malformed)? }
+            FaultKind::Link { node, sides, slowness: slow.map(Slowness::try_from).transpose().map_err(malformed)? }
         }
-        Wanted::Drain(name) => What::Drain { node: node(name)? },
-        Wanted::Kill(kill) => {
+        Requested::Drain(name) => FaultKind::Drain { node: node(name)? },
+        Requested::Kill(kill) => {
             let daemon = kill.daemon().try_into().map_err(malformed)?;
-            What::Kill { node: node(kill.node)?, daemon }
+            FaultKind::Kill { node: node(kill.node)?, daemon }
         }
     })
 }
 
 /// Derives the fault id from the request id, so that a retry gets the same one.
-fn minted(request: Option<&str>) -> Result<FaultId, Status> {
+fn derive_id(request: Option<&str>) -> Result<FaultId, Status> {
     let digest: [u8; 32] = match request {
         Some(id) => Sha256::digest(id).into(),
         None => rand::random(),
@@ -307,18 +312,24 @@ fn minted(request: Option<&str>) -> Result<FaultId, Status> {
 }
 
 /// Builds the node's order. It uses durations instead of timestamps, because the hosts' clocks differ.
-fn to_node(state: &ClusterState, fault: &Fault, node: &NodeId, now: Timestamp) -> Result<wire::FaultToBegin, Status> {
+fn build_order(
+    state: &ClusterState,
+    fault: &Fault,
+    node: &NodeId,
+    now: Timestamp,
+) -> Result<wire::FaultToBegin, Status> {
     let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
     let what = match &fault.what {
-        What::Cut { from, .. } => {
-            let from = from.as_ref().map(|from| between(state, node, from)).transpose()?.unwrap_or_default();
+        FaultKind::Cut { from, .. } => {
+            let from =
+                from.as_ref().map(|from| list_distinct_addresses(state, node, from)).transpose()?.unwrap_or_default();
             fault_to_begin::What::Cut(wire::CutOrder { from })
         }
-        What::Link { sides, slowness: None, .. } => {
-            let from = peers(sides, node).into_iter().map(|peer| between(state, node, peer));
+        FaultKind::Link { sides, slowness: None, .. } => {
+            let from = peers(sides, node).into_iter().map(|peer| list_distinct_addresses(state, node, peer));
             fault_to_begin::What::Cut(wire::CutOrder { from: from.collect::<Result<Vec<_>, _>>()?.concat() })
         }
-        What::Link { sides, slowness: Some(slowness), .. } => {
+        FaultKind::Link { sides, slowness: Some(slowness), .. } => {
             let address = |peer: &NodeId| {
                 let address = state.nodes.get(peer).and_then(|peer| peer.description.tunnel).map(u32::from);
                 address.ok_or_else(|| Status::failed_precondition(format!("node {peer} has no overlay address")))
@@ -327,13 +338,13 @@ fn to_node(state: &ClusterState, fault: &Fault, node: &NodeId, now: Timestamp) -
             let port = state.settings.overlay_port.into();
             fault_to_begin::What::Link(wire::LinkOrder { peers, port, slow: Some((*slowness).into()) })
         }
-        What::Drain { .. } => return Err(Status::internal("no agent applies a drain")),
-        What::Slow { slowness, .. } => fault_to_begin::What::Slow((*slowness).into()),
-        What::Squeeze { .. } => match fault.what.clone().into() {
+        FaultKind::Drain { .. } => return Err(Status::internal("no agent applies a drain")),
+        FaultKind::Slow { slowness, .. } => fault_to_begin::What::Slow((*slowness).into()),
+        FaultKind::Squeeze { .. } => match fault.what.clone().into() {
             wire::fault::What::Squeeze(task) => fault_to_begin::What::Squeeze(task),
             _ => return Err(Status::internal("a throttle fault was converted to another kind")),
         },
-        What::Kill { daemon, .. } => fault_to_begin::What::Kill(wire::kill_fault::Daemon::from(*daemon).into()),
+        FaultKind::Kill { daemon, .. } => fault_to_begin::What::Kill(wire::kill_fault::Daemon::from(*daemon).into()),
     };
     Ok(wire::FaultToBegin {
         id: fault.id.to_string(),
@@ -345,7 +356,7 @@ fn to_node(state: &ClusterState, fault: &Fault, node: &NodeId, now: Timestamp) -
 
 /// The addresses of `other`, except those that both nodes have, such as container bridge addresses: these do not lead
 /// to the other node.
-fn between(state: &ClusterState, node: &NodeId, other: &NodeId) -> Result<Vec<String>, Status> {
+fn list_distinct_addresses(state: &ClusterState, node: &NodeId, other: &NodeId) -> Result<Vec<String>, Status> {
     let addresses = |node: &NodeId| {
         let description = state.nodes.get(node).map(|node| &node.description);
         let tunnel = description.and_then(|node| node.tunnel).map(|address| address.to_string());

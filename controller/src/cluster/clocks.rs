@@ -1,4 +1,9 @@
 //! The planner's clock. Every controller maintains it, because any of them may become the next leader.
+//!
+//! The planner gets two times. The *monotonic* one measures durations. The *wall* time is stored and shown: it advances
+//! with the monotonic clock, and jumps only when the host's wall clock is *stepped*. For example, if the host's clock is
+//! 20 ms ahead after a second, the planner's has advanced by exactly one second. If it is an hour ahead, so is the
+//! planner's.
 
 use std::{
     sync::Arc,
@@ -51,14 +56,20 @@ pub struct Clocks {
 #[derive(Debug)]
 struct Shared {
     clock: Clock,
-    /// The wall clock and the monotonic clock at the last detected step of the wall clock.
-    set: (Timestamp, Timestamp),
+    last_step: Step,
+}
+
+/// Both clocks at the last detected step of the wall clock.
+#[derive(Debug)]
+struct Step {
+    wall: Timestamp,
+    monotonic: Timestamp,
 }
 
 impl Default for Clocks {
     fn default() -> Self {
         let origin = SystemTime::now().into();
-        let shared = Shared { clock: Clock::default(), set: (origin, origin) };
+        let shared = Shared { clock: Clock::default(), last_step: Step { wall: origin, monotonic: origin } };
         Self { begun: Instant::now(), origin, shared: Arc::new(Mutex::new(shared)) }
     }
 }
@@ -67,9 +78,9 @@ impl Clocks {
     /// The current clock, updated with everything observed up to this state.
     pub fn at(&self, state: &ClusterState) -> Clock {
         let mut shared = self.shared.lock();
-        let (steady, wall) = (self.origin.plus(self.begun.elapsed()), SystemTime::now().into());
-        let now = shared.wall(steady, wall);
-        shared.clock.observe(state, now, steady);
+        let (monotonic, wall) = (self.origin.plus(self.begun.elapsed()), SystemTime::now().into());
+        let now = shared.smooth_wall_time(monotonic, wall);
+        shared.clock.observe(state, now, monotonic);
         shared.clock.clone()
     }
 
@@ -86,12 +97,12 @@ impl Clocks {
 }
 
 impl Shared {
-    fn wall(&mut self, steady: Timestamp, wall: Timestamp) -> Timestamp {
-        let expected = self.set.0.plus(steady.since(self.set.1));
+    fn smooth_wall_time(&mut self, monotonic: Timestamp, wall: Timestamp) -> Timestamp {
+        let expected = self.last_step.wall.plus(monotonic.since(self.last_step.monotonic));
         if expected.since(wall).max(wall.since(expected)) <= TOLERANCE {
             return expected;
         }
-        self.set = (wall, steady);
+        self.last_step = Step { wall, monotonic };
         wall
     }
 }
@@ -111,10 +122,10 @@ mod tests {
     #[test]
     fn small_drift_is_ignored_and_steps_are_followed() {
         let at = |millis: u64| Timestamp(1_000_000_000_000 + millis * 1_000);
-        let mut shared = Shared { clock: Clock::default(), set: (at(0), at(0)) };
-        assert_eq!(shared.wall(at(1_000), at(1_020)), at(1_000));
-        assert_eq!(shared.wall(at(2_000), at(3_602_000)), at(3_602_000));
-        assert_eq!(shared.wall(at(3_000), at(3_602_990)), at(3_603_000));
-        assert_eq!(shared.wall(at(4_000), at(4_000)), at(4_000));
+        let mut shared = Shared { clock: Clock::default(), last_step: Step { wall: at(0), monotonic: at(0) } };
+        assert_eq!(shared.smooth_wall_time(at(1_000), at(1_020)), at(1_000));
+        assert_eq!(shared.smooth_wall_time(at(2_000), at(3_602_000)), at(3_602_000));
+        assert_eq!(shared.smooth_wall_time(at(3_000), at(3_602_990)), at(3_603_000));
+        assert_eq!(shared.smooth_wall_time(at(4_000), at(4_000)), at(4_000));
     }
 }

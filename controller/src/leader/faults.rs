@@ -13,7 +13,7 @@ use roster_controller_core::state::{
 };
 use roster_model::{
     collect::CollectBTree,
-    fault::{Fault, What},
+    fault::{Fault, FaultKind},
     id::{FaultId, NodeId},
     time::Timestamp,
 };
@@ -104,7 +104,7 @@ impl Faults {
 /// Whether a fault that is missing from its node's list has ended.
 fn must_be_on_its_node(fault: &Fault, now: Timestamp) -> bool {
     // No agent has a drain, and a link fault that one node has lost is still active on the others.
-    let has_one_agent = !matches!(fault.what, What::Link { .. } | What::Drain { .. });
+    let has_one_agent = !matches!(fault.what, FaultKind::Link { .. } | FaultKind::Drain { .. });
     let has_reached_node = now.since(fault.since) > FAULT_ORDER_TIMEOUT;
     has_one_agent && has_reached_node && fault.until > now
 }

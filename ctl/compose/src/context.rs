@@ -135,7 +135,7 @@ impl<'a> Context<'a> {
                 entries.iter().any(|field| field.key == "provider" || keys::SERVICE.known.contains(&field.key.as_str()))
             }
             Value::Scalar { .. } | Value::Sequence(_) => false,
-            Value::Null | Value::Told => true,
+            Value::Null | Value::AlreadyReported => true,
         };
         if is_service || !keys::SERVICE.known.contains(&entry.key.as_str()) {
             return false;
@@ -183,7 +183,7 @@ impl<'a> Context<'a> {
     pub fn mapping<'n>(&mut self, node: &'n Node, what: &str) -> Option<&'n [Entry]> {
         match &node.value {
             Value::Mapping(entries) => Some(entries),
-            Value::Told => None,
+            Value::AlreadyReported => None,
             _ => {
                 // An editor displays a no-break space like a space, but YAML parses a single scalar.
                 if let Value::Scalar { text, .. } = &node.value
@@ -203,7 +203,7 @@ impl<'a> Context<'a> {
     pub fn list<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n [Node]> {
         match &node.value {
             Value::Sequence(items) => Some(items),
-            Value::Told => None,
+            Value::AlreadyReported => None,
             _ => {
                 let message = format!("`{key}` must be a list, this is {}", node.kind());
                 self.error(node.span, message).help("write each item on a line of its own that begins with `- `");
@@ -229,7 +229,7 @@ impl<'a> Context<'a> {
     fn text_of<'n>(&mut self, node: &'n Node, rule: fmt::Arguments<'_>) -> Option<&'n str> {
         let help = match &node.value {
             Value::Scalar { text, .. } => return Some(text),
-            Value::Told => return None,
+            Value::AlreadyReported => return None,
             Value::Null => "write a value, or \"\" for an empty one",
             _ => "write a single string, in quotes if it has special characters",
         };
@@ -394,7 +394,7 @@ impl<'a> Context<'a> {
                 }
                 pairs
             }
-            Value::Told => Vec::new(),
+            Value::AlreadyReported => Vec::new(),
             _ => {
                 let message = format!("`{key}` must be a mapping or a list, this is {}", node.kind());
                 self.error(node.span, message).help("write `NAME: value` lines or `- NAME=value` lines below it");
@@ -414,7 +414,7 @@ fn has_anchor(node: &Node) -> bool {
         || match &node.value {
             Value::Mapping(entries) => entries.iter().any(|entry| has_anchor(&entry.value)),
             Value::Sequence(items) => items.iter().any(has_anchor),
-            Value::Null | Value::Scalar { .. } | Value::Told => false,
+            Value::Null | Value::Scalar { .. } | Value::AlreadyReported => false,
         }
 }
 

@@ -37,7 +37,7 @@ impl<'a> Expander<'a> {
         }
         let span = node.span;
         match &mut node.value {
-            Value::Null | Value::Told => {}
+            Value::Null | Value::AlreadyReported => {}
             Value::Sequence(items) => items.iter_mut().for_each(|item| self.expand(item)),
             Value::Mapping(entries) => {
                 for entry in entries {
@@ -47,7 +47,7 @@ impl<'a> Expander<'a> {
             }
             Value::Scalar { text, .. } => {
                 if self.scalar(text, span).is_none() {
-                    node.value = Value::Told;
+                    node.value = Value::AlreadyReported;
                     return;
                 }
                 *self.total += text.len();

@@ -78,7 +78,7 @@ fn network_probe(context: &mut Context<'_>, entry: &Entry) -> Option<NetworkProb
         "x-grpc" => &GRPC_PROBE,
         _ => &TCP_PROBE,
     };
-    if !matches!(entry.value.value, Value::Mapping(_) | Value::Told) {
+    if !matches!(entry.value.value, Value::Mapping(_) | Value::AlreadyReported) {
         let message = format!("{} must be a mapping, this is {}", section.name, entry.value.kind());
         context.error(entry.value.span, message).help(format!("write `{}: {{port: 8080}}`", entry.key));
         return None;

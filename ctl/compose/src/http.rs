@@ -74,7 +74,7 @@ fn is_balance(node: &Node) -> bool {
     let mode = node.entry("mode").map_or(node, |entry| &entry.value);
     match scalar(mode) {
         Some(text) => nearest(text, MODES.map(|(name, _)| name)).is_some(),
-        None => node.entry("ports").is_some() || matches!(mode.value, Value::Told),
+        None => node.entry("ports").is_some() || matches!(mode.value, Value::AlreadyReported),
     }
 }
 
@@ -107,7 +107,7 @@ fn port(context: &mut Context<'_>, node: &Node, key: &str) -> Option<u16> {
 fn has_http_url(item: &Node) -> bool {
     let scheme = url(item).and_then(|url| Some(url.split_once(':')?.0.trim().to_ascii_lowercase()));
     matches!(scheme.as_deref(), Some("http" | "https"))
-        || matches!(item.entry("url").map_or(item, |entry| &entry.value).value, Value::Told)
+        || matches!(item.entry("url").map_or(item, |entry| &entry.value).value, Value::AlreadyReported)
 }
 
 fn route(context: &mut Context<'_>, item: &Node) -> Option<Route> {

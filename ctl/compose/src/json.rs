@@ -9,7 +9,7 @@ use super::{
 
 pub(super) fn value(node: &Node) -> Json {
     match &node.value {
-        Value::Null | Value::Told => Json::Null,
+        Value::Null | Value::AlreadyReported => Json::Null,
         Value::Scalar { text, plain: true } => scalar(text),
         Value::Scalar { text, plain: false } => Json::String(text.clone()),
         Value::Sequence(items) => Json::Array(items.iter().map(value).collect()),

@@ -129,7 +129,7 @@ pub(super) fn settle(node: &mut Node) {
             items.retain(|item| item.mark != Mark::Remove);
             items.iter_mut().for_each(settle);
         }
-        Value::Null | Value::Told | Value::Scalar { .. } => {}
+        Value::Null | Value::AlreadyReported | Value::Scalar { .. } => {}
     }
     node.mark = Mark::Merge;
 }
@@ -155,12 +155,12 @@ impl Merger<'_> {
             return over;
         }
         base.mark = Mark::Merge;
-        if over.is_null() || matches!(base.value, Value::Told) {
+        if over.is_null() || matches!(base.value, Value::AlreadyReported) {
             return base;
         }
         let span = base.span;
         let value = match (rule, base.value, over.value) {
-            (_, _, Value::Told) => Value::Told,
+            (_, _, Value::AlreadyReported) => Value::AlreadyReported,
             (Rule::Pairs, Value::Mapping(a), Value::Sequence(b)) if all_texts(&b) => replace(a, pairs(b)),
             (Rule::Pairs, Value::Sequence(a), Value::Mapping(b)) if all_texts(&a) => replace(pairs(a), b),
             (Rule::Pairs, Value::Mapping(a), Value::Mapping(b)) => replace(a, b),
@@ -190,7 +190,7 @@ impl Merger<'_> {
             (_, a, b) => {
                 let (base, over) = (Node::new(span, a), Node::new(over.span, b));
                 self.report_type_mismatch(&base, &over);
-                Value::Told
+                Value::AlreadyReported
             }
         };
         Node::new(span, value)

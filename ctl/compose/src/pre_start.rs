@@ -111,7 +111,7 @@ fn has_no_replicas(spec: &ServiceSpec) -> bool {
 }
 
 fn read_step(context: &mut Context<'_>, node: &Node, service: &TaskSpec) -> Option<Step> {
-    if !matches!(node.value, Value::Mapping(_) | Value::Told) {
+    if !matches!(node.value, Value::Mapping(_) | Value::AlreadyReported) {
         let message = format!("{} must be a mapping, this is {}", PRE_START_STEP.name, node.kind());
         context.error(node.span, message).help("write `- command: PROGRAM ARGUMENT...`");
         return None;

@@ -242,7 +242,7 @@ fn plain(key: &str, node: &Node) -> Json {
     match &node.value {
         // Extension fields have no schema, so keep their YAML types.
         _ if key.starts_with("x-") => super::json::value(node),
-        Value::Null | Value::Told => Json::Null,
+        Value::Null | Value::AlreadyReported => Json::Null,
         Value::Sequence(_) => list(node, |item| match &item.value {
             Value::Scalar { text, .. } if !LISTS_OF_NUMBERS.contains(&key) => json!(text),
             _ => plain("", item),

@@ -65,7 +65,7 @@ pub(super) fn select(context: &mut Context<'_>, root: &mut Node, active: &[Strin
         stays
     });
     if count > 0 && all.is_empty() {
-        services.value.value = Value::Told;
+        services.value.value = Value::AlreadyReported;
         context
             .error(services.key_span, "no service is enabled: each belongs to a profile that is not active")
             .help("choose one with `--profile NAME`, or all with `--profile '*'`");

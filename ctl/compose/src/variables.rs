@@ -157,7 +157,7 @@ impl<'a> Collector<'a> {
                     self.add_with_definitions(used, is_argument.then_some(Harm::Argument), command);
                 }
             }
-            Value::Null | Value::Mapping(_) | Value::Told => {}
+            Value::Null | Value::Mapping(_) | Value::AlreadyReported => {}
         }
     }
 
@@ -181,7 +181,7 @@ impl<'a> Collector<'a> {
         match &node.value {
             Value::Sequence(items) => items.iter().for_each(|item| self.add_tree(item, harm)),
             Value::Mapping(entries) => entries.iter().for_each(|entry| self.add_tree(&entry.value, harm)),
-            Value::Null | Value::Scalar { .. } | Value::Told => {
+            Value::Null | Value::Scalar { .. } | Value::AlreadyReported => {
                 self.uses_in(node).iter().for_each(|used| self.add_with_definitions(used, harm, node));
             }
         }

@@ -59,7 +59,7 @@ pub enum Value {
     Sequence(Vec<Node>),
     Mapping(Vec<Entry>),
     /// An invalid value whose error has already been reported. Readers skip it silently.
-    Told,
+    AlreadyReported,
 }
 
 #[derive(Clone, Debug)]
@@ -84,7 +84,7 @@ impl Node {
             Value::Null => true,
             Value::Sequence(items) => items.is_empty(),
             Value::Mapping(entries) => entries.is_empty(),
-            Value::Scalar { .. } | Value::Told => false,
+            Value::Scalar { .. } | Value::AlreadyReported => false,
         }
     }
 
@@ -111,14 +111,14 @@ impl Node {
             Value::Scalar { .. } => "a single value",
             Value::Sequence(_) => "a list",
             Value::Mapping(_) => "a mapping",
-            Value::Told => "an invalid value",
+            Value::AlreadyReported => "an invalid value",
         }
     }
 
     /// Approximate size in memory, in bytes.
     pub(super) fn cost(&self) -> usize {
         let inner = match &self.value {
-            Value::Null | Value::Told => 0,
+            Value::Null | Value::AlreadyReported => 0,
             Value::Scalar { text, .. } => text.len(),
             Value::Sequence(items) => items.iter().map(Node::cost).sum(),
             Value::Mapping(entries) => entries.iter().map(|entry| entry.key.len() + entry.value.cost()).sum(),
@@ -128,7 +128,7 @@ impl Node {
 
     fn height(&self) -> usize {
         match &self.value {
-            Value::Null | Value::Told | Value::Scalar { .. } => 0,
+            Value::Null | Value::AlreadyReported | Value::Scalar { .. } => 0,
             Value::Sequence(items) => 1 + items.iter().map(Node::height).max().unwrap_or(0),
             Value::Mapping(entries) => 1 + entries.iter().map(|entry| entry.value.height()).max().unwrap_or(0),
         }
@@ -322,7 +322,7 @@ impl<'a> Builder<'a> {
         let Some(Some(node)) = self.anchors.get(&anchor) else {
             let message = "this alias is inside the anchor that it refers to";
             self.diagnostics.error(self.source, span, message).help("remove the alias");
-            return Ok(Node::new(span, Value::Told));
+            return Ok(Node::new(span, Value::AlreadyReported));
         };
         let (cost, height) = (node.cost(), node.height());
         self.spend(cost, span)?;

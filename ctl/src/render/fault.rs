@@ -2,7 +2,7 @@
 
 use roster_ctl_common::{style::BUSY, text::clean};
 use roster_model::{
-    fault::{Fault, What},
+    fault::{Fault, FaultKind},
     time::Timestamp,
     units::HumanDuration,
 };
@@ -29,7 +29,7 @@ pub fn list(faults: &[Fault], is_silent: impl Fn(&Fault) -> bool, now: Timestamp
 pub fn begun(fault: &Fault) -> String {
     let what = clean(&fault.what.to_string());
     match fault.what {
-        What::Kill { .. } => format!("{what}\n"),
+        FaultKind::Kill { .. } => format!("{what}\n"),
         _ => format!("{}  {what} for {}\n", fault.id, HumanDuration(fault.until.since(fault.since))),
     }
 }
@@ -59,16 +59,16 @@ mod tests {
     fn faults() -> Vec<Fault> {
         let node = || "vm3".parse().expect("a node");
         let whats = [
-            What::Cut { node: node(), from: None },
-            What::Slow { node: node(), slowness: Slowness { loss: 50_000, ..Slowness::default() } },
-            What::Squeeze {
+            FaultKind::Cut { node: node(), from: None },
+            FaultKind::Slow { node: node(), slowness: Slowness { loss: 50_000, ..Slowness::default() } },
+            FaultKind::Squeeze {
                 node: "vm1".parse().expect("a node"),
                 task: "k3f9x2".parse().expect("a task"),
                 name: "web.2".to_owned(),
                 squeeze: Squeeze::Cpus(200_000_000),
             },
         ];
-        let fault = |(number, what): (usize, What)| Fault {
+        let fault = |(number, what): (usize, FaultKind)| Fault {
             id: format!("3f9a1b2{number}").parse().expect("an id"),
             what,
             by: "operator/ann".to_owned(),

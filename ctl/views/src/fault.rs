@@ -1,6 +1,6 @@
 //! Injected faults.
 
-use roster_model::fault::{Fault, What};
+use roster_model::fault::{Fault, FaultKind};
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]
@@ -25,11 +25,11 @@ pub struct FaultView {
 impl FaultView {
     pub fn new(fault: &Fault, is_silent: bool) -> Self {
         let (kind, squeezed) = match &fault.what {
-            What::Cut { .. } | What::Link { slowness: None, .. } => ("cut", None),
-            What::Slow { .. } | What::Link { .. } => ("slow", None),
-            What::Drain { .. } => ("drain", None),
-            What::Squeeze { task, name, .. } => ("squeeze", Some((task.to_string(), name.clone()))),
-            What::Kill { .. } => ("kill", None),
+            FaultKind::Cut { .. } | FaultKind::Link { slowness: None, .. } => ("cut", None),
+            FaultKind::Slow { .. } | FaultKind::Link { .. } => ("slow", None),
+            FaultKind::Drain { .. } => ("drain", None),
+            FaultKind::Squeeze { task, name, .. } => ("squeeze", Some((task.to_string(), name.clone()))),
+            FaultKind::Kill { .. } => ("kill", None),
         };
         let (task, replica) = squeezed.unzip();
         Self {

@@ -23,7 +23,7 @@ pub const MILLION: u32 = 1_000_000;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
     pub id: FaultId,
-    pub what: What,
+    pub what: FaultKind,
     /// The user who started the fault.
     pub by: String,
     pub since: Timestamp,
@@ -32,7 +32,7 @@ pub struct Fault {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum What {
+pub enum FaultKind {
     /// Network partition: drops all packets between the node and another node, or all other hosts.
     Cut {
         node: NodeId,
@@ -141,11 +141,11 @@ impl Fault {
 
     /// A drain is shown as its node's availability instead, which earlier clients can read too.
     pub fn is_listed(&self) -> bool {
-        self.lasts() && !matches!(self.what, What::Drain { .. })
+        self.lasts() && !matches!(self.what, FaultKind::Drain { .. })
     }
 }
 
-impl What {
+impl FaultKind {
     /// The node on which the fault is injected.
     pub fn node(&self) -> &NodeId {
         match self {
@@ -172,7 +172,7 @@ impl What {
 
 /// The text fits both before "until ..." and after "has ended:". Do not change it: it is stored in events of the
 /// replicated state, which must be identical on controllers of all releases.
-impl fmt::Display for What {
+impl fmt::Display for FaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Cut { node, from: None } => write!(f, "{node} cut off from everybody"),

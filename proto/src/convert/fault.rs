@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use roster_model::{
     collect::CollectBTree,
-    fault::{Daemon, Fault, MILLION, Side, Slowness, Squeeze, What, peers},
+    fault::{Daemon, Fault, FaultKind, MILLION, Side, Slowness, Squeeze, peers},
     time::Timestamp,
 };
 
 use super::{ConvertError, enumeration, micros, name, twin_enum};
-use crate::wire::{self, fault::What as Told};
+use crate::wire::{self, fault::What as WireKind};
 
 twin_enum!(wire::kill_fault::Daemon, Daemon, "daemon", { Agent <=> Agent, Controller <=> Controller });
 
@@ -20,7 +20,8 @@ impl From<Fault> for wire::Fault {
             name: side.name.clone(),
             nodes: side.nodes.iter().map(ToString::to_string).collect(),
         };
-        let sides = if let What::Link { sides, .. } = &what { sides.iter().map(side).collect() } else { Vec::new() };
+        let sides =
+            if let FaultKind::Link { sides, .. } = &what { sides.iter().map(side).collect() } else { Vec::new() };
         Self { id: id.into(), by, since: since.into(), until: until.into(), sides, what: Some(what.into()) }
     }
 }
@@ -35,9 +36,11 @@ impl TryFrom<wire::Fault> for Fault {
             nodes.map(|nodes| Side { name: side.name.clone(), nodes })
         };
         let sides = if let [one, other] = &fault.sides[..] { Some([side(one)?, side(other)?]) } else { None };
-        let what = match (What::try_from(what)?, sides) {
-            (What::Cut { node, .. }, Some(sides)) => What::Link { node, sides, slowness: None },
-            (What::Slow { node, slowness }, Some(sides)) => What::Link { node, sides, slowness: Some(slowness) },
+        let what = match (FaultKind::try_from(what)?, sides) {
+            (FaultKind::Cut { node, .. }, Some(sides)) => FaultKind::Link { node, sides, slowness: None },
+            (FaultKind::Slow { node, slowness }, Some(sides)) => {
+                FaultKind::Link { node, sides, slowness: Some(slowness) }
+            }
             (what, _) => what,
         };
         Ok(Self {
@@ -50,49 +53,51 @@ impl TryFrom<wire::Fault> for Fault {
     }
 }
 
-impl From<What> for Told {
-    fn from(what: What) -> Self {
+impl From<FaultKind> for WireKind {
+    fn from(what: FaultKind) -> Self {
         match what {
-            What::Cut { node, from } => Self::Cut(wire::CutFault { node: node.into(), from: from.map(Into::into) }),
-            What::Link { node, sides, slowness: None } => {
+            FaultKind::Cut { node, from } => {
+                Self::Cut(wire::CutFault { node: node.into(), from: from.map(Into::into) })
+            }
+            FaultKind::Link { node, sides, slowness: None } => {
                 let from = peers(&sides, &node).first().map(ToString::to_string);
                 Self::Cut(wire::CutFault { node: node.into(), from })
             }
-            What::Drain { node } => Self::Drain(node.into()),
-            What::Slow { node, slowness } | What::Link { node, slowness: Some(slowness), .. } => {
+            FaultKind::Drain { node } => Self::Drain(node.into()),
+            FaultKind::Slow { node, slowness } | FaultKind::Link { node, slowness: Some(slowness), .. } => {
                 Self::Slow(wire::SlowFault { node: node.into(), ..slowness.into() })
             }
-            What::Squeeze { node, task, name, squeeze } => {
+            FaultKind::Squeeze { node, task, name, squeeze } => {
                 let (nano_cpus, freeze) = match squeeze {
                     Squeeze::Cpus(nano) => (nano, false),
                     Squeeze::Frozen => (0, true),
                 };
                 Self::Squeeze(wire::SqueezedTask { task: task.into(), name, node: node.into(), nano_cpus, freeze })
             }
-            What::Kill { node, daemon } => {
+            FaultKind::Kill { node, daemon } => {
                 Self::Kill(wire::KillFault { node: node.into(), daemon: wire::kill_fault::Daemon::from(daemon).into() })
             }
         }
     }
 }
 
-impl TryFrom<Told> for What {
+impl TryFrom<WireKind> for FaultKind {
     type Error = ConvertError;
-    fn try_from(what: Told) -> Result<Self, ConvertError> {
+    fn try_from(what: WireKind) -> Result<Self, ConvertError> {
         Ok(match what {
-            Told::Cut(cut) => Self::Cut {
+            WireKind::Cut(cut) => Self::Cut {
                 node: name("cut.node", &cut.node)?,
                 from: cut.from.map(|from| name("cut.from", &from)).transpose()?,
             },
-            Told::Slow(slow) => Self::Slow { node: name("slow.node", &slow.node)?, slowness: slow.try_into()? },
-            Told::Squeeze(task) => Self::Squeeze {
+            WireKind::Slow(slow) => Self::Slow { node: name("slow.node", &slow.node)?, slowness: slow.try_into()? },
+            WireKind::Squeeze(task) => Self::Squeeze {
                 node: name("squeeze.node", &task.node)?,
                 task: name("squeeze.task", &task.task)?,
                 squeeze: squeeze(task.nano_cpus, task.freeze)?,
                 name: task.name,
             },
-            Told::Drain(node) => Self::Drain { node: name("drain", &node)? },
-            Told::Kill(kill) => Self::Kill {
+            WireKind::Drain(node) => Self::Drain { node: name("drain", &node)? },
+            WireKind::Kill(kill) => Self::Kill {
                 node: name("kill.node", &kill.node)?,
                 daemon: enumeration::<wire::kill_fault::Daemon, _>("kill.daemon", kill.daemon)?,
             },
@@ -142,7 +147,7 @@ mod tests {
     fn faults_come_back_as_they_were_sent() {
         let name = |text: &str| text.parse().expect("a name");
         let slowness = Slowness { delay: Duration::from_millis(5), loss: 7, rate: Some(8_000) };
-        let squeezed = |squeeze| What::Squeeze {
+        let squeezed = |squeeze| FaultKind::Squeeze {
             node: name("b"),
             task: "t1".parse().expect("a task"),
             name: "web.1".to_owned(),
@@ -150,15 +155,15 @@ mod tests {
         };
         let sides = || ["a", "b"].map(|node| Side { name: format!("site={node}"), nodes: [name(node)].into() });
         for what in [
-            What::Link { node: name("a"), sides: sides(), slowness: None },
-            What::Link { node: name("a"), sides: sides(), slowness: Some(slowness) },
-            What::Drain { node: name("a") },
-            What::Cut { node: name("a"), from: None },
-            What::Cut { node: name("a"), from: Some(name("b")) },
-            What::Slow { node: name("a"), slowness },
+            FaultKind::Link { node: name("a"), sides: sides(), slowness: None },
+            FaultKind::Link { node: name("a"), sides: sides(), slowness: Some(slowness) },
+            FaultKind::Drain { node: name("a") },
+            FaultKind::Cut { node: name("a"), from: None },
+            FaultKind::Cut { node: name("a"), from: Some(name("b")) },
+            FaultKind::Slow { node: name("a"), slowness },
             squeezed(Squeeze::Frozen),
             squeezed(Squeeze::Cpus(200_000_000)),
-            What::Kill { node: name("a"), daemon: Daemon::Controller },
+            FaultKind::Kill { node: name("a"), daemon: Daemon::Controller },
         ] {
             let id = "3f9a".parse().expect("an id");
             let fault = Fault { id, what, by: "ann".to_owned(), since: Timestamp(1), until: Timestamp(2) };

@@ -113,7 +113,7 @@ pub struct RootImage<'a> {
 
 /// A running container's kernel-level handles: its init process, cgroup and disk.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct RunningContainer {
     /// The container's name, which is also that of its cgroup.
     pub task: TaskId,
     pub init: Identity,

@@ -48,8 +48,9 @@ impl LinuxRuntime {
     /// something on this host uses it, so that, for example, port 22 still reaches this host's own server whatever the
     /// cluster publishes.
     pub(super) async fn forwardable_ports(&self, exposure: &Exposure) -> Vec<Publication> {
-        let ways = &exposure.directory.remote_hosts.ways;
-        let is_beyond = |port: &Publication| port.backends.iter().all(|(address, _)| ways.contains_key(address));
+        let container_routes = &exposure.directory.remote_hosts.container_routes;
+        let is_beyond =
+            |port: &Publication| port.backends.iter().all(|(address, _)| container_routes.contains_key(address));
         // Ignore errors here. They are reported where they matter, at the next container start.
         let read = |protocol| HostListeners::read(protocol).unwrap_or_default();
         // Listing UDP sockets walks a large table of the kernel, and most clusters publish no UDP port.

@@ -29,27 +29,27 @@ pub(crate) struct TunnelEntries {
     /// Hosts that have only some of those entries.
     pub broken: BTreeSet<Ipv4Addr>,
     /// Maps a container's address to its next hop.
-    pub ways: BTreeMap<IpAddr, IpAddr>,
+    pub container_routes: BTreeMap<IpAddr, IpAddr>,
 }
 
 impl Netlink {
     pub(crate) async fn behind(&self, tunnel: u32, has_ipv6: bool) -> Result<TunnelEntries, Error> {
-        let (ways, ways_back) = self.routes_by(tunnel).await?;
+        let (container_routes, return_routes) = self.routes_by(tunnel).await?;
         let (neighbours, forwarded) = self.neighbours_on(tunnel).await?;
         let marks = self.marks().await?;
-        let is_next_hop = |address: IpAddr| neighbours.contains(&address) && ways_back.contains(&address);
+        let is_next_hop = |address: IpAddr| neighbours.contains(&address) && return_routes.contains(&address);
         let is_whole = |host: &Ipv4Addr| {
             is_next_hop((*host).into())
                 && (!has_ipv6 || is_next_hop(ipv6_addresses::next_hop(*host).into()))
                 && forwarded.contains(&ifname::tunnel_mac(*host)[..])
                 && marks.iter().all(|marks| marks.contains(&ifname::mark(*host)) && marks.contains(&0))
         };
-        let hosts = neighbours.union(&ways_back).filter_map(|address| match address {
+        let hosts = neighbours.union(&return_routes).filter_map(|address| match address {
             IpAddr::V4(host) => Some(*host),
             IpAddr::V6(_) => None,
         });
         let (hosts, broken) = hosts.partition(is_whole);
-        Ok(TunnelEntries { hosts, broken, ways })
+        Ok(TunnelEntries { hosts, broken, container_routes })
     }
 
     /// The destinations of the IPv6 routes through a device, including the device's own addresses.
@@ -72,7 +72,7 @@ impl Netlink {
             RouteAddress::Inet6(address) => Some(IpAddr::from(*address)),
             _ => None,
         };
-        let (mut ways, mut ways_back) = (BTreeMap::new(), BTreeSet::new());
+        let (mut container_routes, mut return_routes) = (BTreeMap::new(), BTreeSet::new());
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
             for route in self.dump_routes(family).await? {
                 if !is_by(&route, tunnel) {
@@ -87,12 +87,12 @@ impl Netlink {
                     }
                 }
                 match container {
-                    Some(_) => ways.extend(container.zip(next)),
-                    None => ways_back.extend(next),
+                    Some(_) => container_routes.extend(container.zip(next)),
+                    None => return_routes.extend(next),
                 }
             }
         }
-        Ok((ways, ways_back))
+        Ok((container_routes, return_routes))
     }
 
     /// The IP addresses of the tunnel's neighbours, and the MAC addresses in its FDB.

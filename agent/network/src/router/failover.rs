@@ -20,11 +20,11 @@ const ANNOUNCEMENT_ROUNDS: usize = 4;
 impl Router {
     /// Records how the directory's remote containers differ from the `previous` ones.
     pub(super) fn track_remote_containers(&self, routing: &mut Routing, previous: &RemoteHosts) {
-        let routes = &routing.directory.remote_hosts.ways;
+        let routes = &routing.directory.remote_hosts.container_routes;
         let tasks = &routing.directory.remote_hosts.tasks;
         let is_released =
             |address: &Ipv4Addr| !routes.contains_key(address) || tasks.get(address) != previous.tasks.get(address);
-        self.release(previous.ways.keys().copied().filter(is_released));
+        self.release(previous.container_routes.keys().copied().filter(is_released));
         let peers = routes.values().copied().collect_set();
         let down = routing
             .directory
@@ -107,8 +107,9 @@ impl Router {
             .map_err(NetworkError::file("read DNS settings from", self.config.router_directory()))?;
         let local = local.into_values().flat_map(|client| client.addresses).collect_set();
         let routing = self.routing.lock().await;
-        addresses
-            .retain(|address| !local.contains(address) && !routing.directory.remote_hosts.ways.contains_key(address));
+        addresses.retain(|address| {
+            !local.contains(address) && !routing.directory.remote_hosts.container_routes.contains_key(address)
+        });
         Ok(addresses)
     }
 
@@ -139,21 +140,26 @@ impl Routing {
     pub(super) fn unresponsive_addresses(&self) -> BTreeSet<Ipv4Addr> {
         let mut addresses = self.addresses_on(&self.liveness.unresponsive());
         // The address may have moved to this host since.
-        addresses
-            .extend(self.liveness.withdrawn().filter(|address| self.directory.remote_hosts.ways.contains_key(address)));
+        addresses.extend(
+            self.liveness
+                .withdrawn()
+                .filter(|address| self.directory.remote_hosts.container_routes.contains_key(address)),
+        );
         addresses
     }
 
     fn needs_probes(&self) -> bool {
-        let RemoteHosts { ways, withdrawn, announced, .. } = &self.directory.remote_hosts;
-        !ways.is_empty() || !withdrawn.is_empty() || announced.as_ref().is_some_and(|announced| !announced.is_empty())
+        let RemoteHosts { container_routes, withdrawn, announced, .. } = &self.directory.remote_hosts;
+        !container_routes.is_empty()
+            || !withdrawn.is_empty()
+            || announced.as_ref().is_some_and(|announced| !announced.is_empty())
     }
 
     pub(super) fn addresses_on(&self, hosts: &BTreeSet<Ipv4Addr>) -> BTreeSet<Ipv4Addr> {
         if hosts.is_empty() {
             return BTreeSet::new();
         }
-        let routes = self.directory.remote_hosts.ways.iter();
+        let routes = self.directory.remote_hosts.container_routes.iter();
         routes.filter(|(_, host)| hosts.contains(host)).map(|(address, _)| *address).collect_set()
     }
 
@@ -164,7 +170,7 @@ impl Routing {
         let mut contacted = failover_rules::contacted_hosts(netfilter, v6.is_some())?;
         contacted.extend(&self.proxy.hosts);
         let socket = tunnel.arp(&netns.file)?;
-        let RemoteHosts { hosts, ways: routes, withdrawn, announced, .. } = &self.directory.remote_hosts;
+        let RemoteHosts { hosts, container_routes: routes, withdrawn, announced, .. } = &self.directory.remote_hosts;
         hosts.keys().try_for_each(|host| socket.withdraw(*host, withdrawn))?;
         let Received { replies, mut withdrawals, announcements } = socket.receive()?;
         if let Some(announced) = announced {

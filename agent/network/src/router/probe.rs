@@ -2,6 +2,9 @@
 //!
 //! Each host gets an ICMPv6 echo request at a link-local address derived from its tunnel address. Its kernel replies,
 //! whether or not an agent runs there.
+//!
+//! For example, h2 has containers and is Ready, but its firewall drops the tunnel's port. After [`MAX_MISSED`] probes
+//! without a reply, it counts as *unreachable*, and this node's warning names h2 and the port.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -48,8 +51,9 @@ impl Router {
                 return Ok(None);
             };
             // Hosts without containers have no tunnel yet.
-            let with_containers: BTreeSet<&Ipv4Addr> = remote_hosts.ways.values().collect_set();
-            // A host whose agent has stopped before it got the new key is Down, but its containers still run.
+            let with_containers: BTreeSet<&Ipv4Addr> = remote_hosts.container_routes.values().collect_set();
+            // A host that is `silent` is Down, and needs no second warning. The exception is one whose agent stopped
+            // before it got this host's new key: its containers still run, and can no longer be reached.
             let expected = remote_hosts.hosts.iter().filter(|(ip, host)| {
                 (!host.silent || routing.may_lack_key.contains(*ip)) && with_containers.contains(ip)
             });
@@ -61,7 +65,7 @@ impl Router {
             return Ok(None);
         }
         let asked: BTreeSet<Ipv4Addr> = hosts.keys().copied().collect_set();
-        let answered = blocking(move || echo(&netns, tunnel, &asked)).await;
+        let answered = blocking(move || ping_hosts(&netns, tunnel, &asked)).await;
         let answered = answered.map_err(NetworkError::file("probe other hosts through", super::tunnel::DEVICE))?;
         let mut routing = self.routing.lock().await;
         let missed = hosts.keys().filter(|host| !answered.contains(host));
@@ -70,32 +74,32 @@ impl Router {
         routing.may_lack_key.retain(|host| hosts.contains_key(host) && !answered.contains(host));
         routing.has_responded.retain(|host| hosts.contains_key(host));
         routing.has_responded.extend(&answered);
-        let silent = routing.missed.iter().filter(|(_, count)| **count >= MAX_MISSED);
-        let silent = silent.filter_map(|(host, _)| Some((host, hosts.get(host)?)));
-        Ok(warning(silent, port, &routing.may_lack_key, &routing.has_responded))
+        let unreachable = routing.missed.iter().filter(|(_, count)| **count >= MAX_MISSED);
+        let unreachable = unreachable.filter_map(|(host, _)| Some((host, hosts.get(host)?)));
+        Ok(describe_unreachable(unreachable, port, &routing.may_lack_key, &routing.has_responded))
     }
 }
 
-fn warning<'a>(
-    silent: impl Iterator<Item = (&'a Ipv4Addr, &'a NodeId)> + Clone,
+fn describe_unreachable<'a>(
+    unreachable: impl Iterator<Item = (&'a Ipv4Addr, &'a NodeId)> + Clone,
     port: u16,
     may_lack_key: &BTreeSet<Ipv4Addr>,
     has_responded: &BTreeSet<Ipv4Addr>,
 ) -> Option<String> {
-    let remedy = match silent.clone().find(|(address, _)| may_lack_key.contains(*address)) {
+    let remedy = match unreachable.clone().find(|(address, _)| may_lack_key.contains(*address)) {
         Some((_, node)) => format!(
             "This host has rotated its WireGuard key, which {node} gets only while its agent runs: start that agent \
              if it is stopped. Otherwise, {OPEN_PORT}"
         ),
         // A host that was switched off is not Down yet. Only one side of an injected partition knows about the fault.
-        None if silent.clone().all(|(address, _)| has_responded.contains(address)) => {
+        None if unreachable.clone().all(|(address, _)| has_responded.contains(address)) => {
             "It worked before: check that the host is on and connected, and see `rctl fault ls`. If it stays Ready, \
              `rctl cluster check` finds the cause"
                 .to_owned()
         }
         None => format!("Unless `rctl fault ls` shows the cause, {OPEN_PORT}"),
     };
-    let all: Vec<String> = silent.map(|(address, node)| format!("{node} ({address})")).collect();
+    let all: Vec<String> = unreachable.map(|(address, node)| format!("{node} ({address})")).collect();
     let named = all.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", ");
     let others = match all.len().saturating_sub(NAMED) {
         0 => String::new(),
@@ -109,7 +113,7 @@ fn warning<'a>(
 }
 
 /// Pings the hosts and returns those that reply in time.
-fn echo(netns: &File, tunnel: u32, hosts: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeSet<Ipv4Addr>> {
+fn ping_hosts(netns: &File, tunnel: u32, hosts: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeSet<Ipv4Addr>> {
     let socket = netns::within(netns, || {
         socket(AddressFamily::Inet6, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::IcmpV6)
     })?;
@@ -148,8 +152,9 @@ mod tests {
     #[test]
     fn the_warning_names_a_host_that_may_have_missed_a_key_rotation() {
         let (address, node) = (Ipv4Addr::new(192, 0, 2, 2), "vm2".parse().unwrap());
-        let text =
-            |may_lack_key| warning([(&address, &node)].into_iter(), 7640, &may_lack_key, &BTreeSet::new()).unwrap();
+        let text = |may_lack_key| {
+            describe_unreachable([(&address, &node)].into_iter(), 7640, &may_lack_key, &BTreeSet::new()).unwrap()
+        };
         assert!(text(BTreeSet::new()).contains(
             "no response on UDP port 7640. Unless `rctl fault ls` shows the cause, allow the port in the firewalls"
         ));
@@ -159,7 +164,8 @@ mod tests {
     #[test]
     fn the_warning_does_not_blame_firewalls_for_a_host_that_has_responded_before() {
         let (address, node) = (Ipv4Addr::new(192, 0, 2, 2), "vm2".parse().unwrap());
-        let text = warning([(&address, &node)].into_iter(), 7640, &BTreeSet::new(), &[address].into()).unwrap();
+        let text =
+            describe_unreachable([(&address, &node)].into_iter(), 7640, &BTreeSet::new(), &[address].into()).unwrap();
         assert!(text.contains("check that the host is on") && !text.contains("firewall"), "{text}");
     }
 }

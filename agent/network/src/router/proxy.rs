@@ -59,9 +59,9 @@ impl Router {
     /// Gives the proxy its table, and returns whether connections may be redirected to it.
     pub(super) async fn apply_table(&self, routing: &mut Routing, table: Table, router: Option<&OpenRouter>) -> bool {
         let applied = self.proxy.lock().await.apply(&table, router.map(|router| &router.netns.file)).await;
-        let ways = &routing.directory.remote_hosts.ways;
+        let container_routes = &routing.directory.remote_hosts.container_routes;
         routing.proxy.hosts =
-            backend_addresses(&table).iter().filter_map(|address| ways.get(address)).copied().collect_set();
+            backend_addresses(&table).iter().filter_map(|address| container_routes.get(address)).copied().collect_set();
         routing.proxy.table = table;
         routing.proxy.record(applied);
         routing.proxy.takes_redirects

@@ -64,7 +64,7 @@ pub(super) struct Tunnel {
     /// Hosts whose kernel entries are incomplete. They are recreated or removed.
     broken: BTreeSet<Ipv4Addr>,
     /// Maps a container's address to its next hop, which is its host.
-    ways: BTreeMap<IpAddr, IpAddr>,
+    container_routes: BTreeMap<IpAddr, IpAddr>,
     removals: Removals,
     /// Opened on first use.
     arp: Option<ArpSocket>,
@@ -78,7 +78,7 @@ impl Router {
         &self,
         router: &mut OpenRouter,
         remote_hosts: &RemoteHosts,
-        ways: &BTreeMap<IpAddr, IpAddr>,
+        container_routes: &BTreeMap<IpAddr, IpAddr>,
     ) -> Result<(), NetworkError> {
         let key = self.keyring.key();
         // A host that cannot encrypt sends nothing, instead of clear text.
@@ -97,7 +97,7 @@ impl Router {
         }
         let known = tunnel.sync_keys(key.as_ref(), remote_hosts).await;
         known.map_err(NetworkError::file("configure the peers of", wireguard::DEVICE))?;
-        let updated = tunnel.follow(&router.netns.netlink, remote_hosts, ways).await;
+        let updated = tunnel.follow(&router.netns.netlink, remote_hosts, container_routes).await;
         updated.map_err(NetworkError::netlink("add the routes to the containers of other hosts"))?;
         // Store the tunnel only on success, so that its state is reread after a partial change.
         router.tunnel = Some(tunnel);
@@ -110,10 +110,10 @@ impl Router {
         &self,
         router: &mut OpenRouter,
         remote_hosts: &RemoteHosts,
-        ways: &BTreeMap<IpAddr, IpAddr>,
+        container_routes: &BTreeMap<IpAddr, IpAddr>,
     ) -> Result<(), NetworkError> {
         let Some(mut tunnel) = router.tunnel.take() else { return Ok(()) };
-        let forgotten = tunnel.forget(&router.netns.netlink, remote_hosts, ways).await;
+        let forgotten = tunnel.forget(&router.netns.netlink, remote_hosts, container_routes).await;
         forgotten.map_err(NetworkError::netlink("remove the routes to the containers of other hosts"))?;
         // Store the tunnel only on success, so that its state is reread after a partial change.
         router.tunnel = Some(tunnel);
@@ -154,7 +154,8 @@ impl Router {
         let removals = removals.map_err(NetworkError::Socket)?;
         if let Some(link) = known.filter(|link| was_encrypted == encrypted && is_of(link, own, port)) {
             let v6 = ipv6_addresses::has_ipv6() && link.mtu.is_some_and(|mtu| mtu >= ipv6::MIN_MTU);
-            let TunnelEntries { hosts, broken, ways } = inside.behind(link.index, v6).await.map_err(failed())?;
+            let TunnelEntries { hosts, broken, container_routes } =
+                inside.behind(link.index, v6).await.map_err(failed())?;
             inside.spare_unmarked().await.map_err(failed())?;
             if v6 {
                 let _is_new =
@@ -171,7 +172,7 @@ impl Router {
                 v6,
                 hosts,
                 broken,
-                ways,
+                container_routes,
                 removals,
                 arp: None,
                 ignores_probes: None,
@@ -215,7 +216,7 @@ impl Router {
             Some(Errno::EADDRINUSE) => NetworkError::TunnelTaken { port },
             _ => failed()(source),
         })?;
-        let TunnelEntries { hosts, broken, ways } = TunnelEntries::default();
+        let TunnelEntries { hosts, broken, container_routes } = TunnelEntries::default();
         Ok(Tunnel {
             own,
             port,
@@ -227,7 +228,7 @@ impl Router {
             v6,
             hosts,
             broken,
-            ways,
+            container_routes,
             removals,
             arp: None,
             ignores_probes: None,
@@ -273,7 +274,8 @@ impl Tunnel {
         if !self.removals.have_happened() {
             return true;
         }
-        let is_as_left = |behind: TunnelEntries| (&behind.hosts, &behind.ways) == (&self.hosts, &self.ways);
+        let is_as_left =
+            |behind: TunnelEntries| (&behind.hosts, &behind.container_routes) == (&self.hosts, &self.container_routes);
         inside.behind(self.index, self.v6).await.is_ok_and(is_as_left)
             && (self.wireguard.is_none() || wireguard::is_connected(inside, self.own).await.unwrap_or(false))
     }
@@ -321,7 +323,7 @@ impl Tunnel {
         &mut self,
         inside: &Netlink,
         remote_hosts: &RemoteHosts,
-        ways: &BTreeMap<IpAddr, IpAddr>,
+        container_routes: &BTreeMap<IpAddr, IpAddr>,
     ) -> Result<(), rtnetlink::Error> {
         for host in remote_hosts.hosts.keys() {
             if !self.hosts.contains(host) {
@@ -329,10 +331,10 @@ impl Tunnel {
                 self.hosts.insert(*host);
             }
         }
-        for (container, next) in ways.iter().filter(|(container, _)| self.v6 || container.is_ipv4()) {
-            if self.ways.get(container) != Some(next) {
+        for (container, next) in container_routes.iter().filter(|(container, _)| self.v6 || container.is_ipv4()) {
+            if self.container_routes.get(container) != Some(next) {
                 inside.set_route(self.way(*container).gateway(*next).onlink()).await?;
-                self.ways.insert(*container, *next);
+                self.container_routes.insert(*container, *next);
             }
         }
         Ok(())
@@ -343,12 +345,12 @@ impl Tunnel {
         &mut self,
         inside: &Netlink,
         remote_hosts: &RemoteHosts,
-        ways: &BTreeMap<IpAddr, IpAddr>,
+        container_routes: &BTreeMap<IpAddr, IpAddr>,
     ) -> Result<(), rtnetlink::Error> {
-        for container in self.ways.keys().copied().collect::<Vec<_>>() {
-            if !ways.contains_key(&container) {
+        for container in self.container_routes.keys().copied().collect::<Vec<_>>() {
+            if !container_routes.contains_key(&container) {
                 inside.delete_route(self.way(container)).await?;
-                self.ways.remove(&container);
+                self.container_routes.remove(&container);
             }
         }
         for host in &self.hosts | &std::mem::take(&mut self.broken) {
@@ -368,17 +370,17 @@ impl Tunnel {
 }
 
 /// The next hop of each remote container. Containers on networks with IPv6 get one for each IP version.
-pub(super) fn ways<'a>(
+pub(super) fn container_routes<'a>(
     remote_hosts: &RemoteHosts,
     networks: impl Iterator<Item = &'a NetworkSettings> + Clone,
 ) -> BTreeMap<IpAddr, IpAddr> {
     let with_six: Vec<_> = networks.filter_map(|network| Some((network, network.ipv6?))).collect();
-    let mut ways = BTreeMap::new();
-    for (container, host) in &remote_hosts.ways {
-        ways.insert((*container).into(), (*host).into());
+    let mut container_routes = BTreeMap::new();
+    for (container, host) in &remote_hosts.container_routes {
+        container_routes.insert((*container).into(), (*host).into());
         if let Some((_, subnet)) = with_six.iter().find(|(network, _)| network.has(*container)) {
-            ways.insert(subnet.of(*container).into(), ipv6_addresses::next_hop(*host).into());
+            container_routes.insert(subnet.of(*container).into(), ipv6_addresses::next_hop(*host).into());
         }
     }
-    ways
+    container_routes
 }

@@ -61,7 +61,7 @@ impl Cluster {
     async fn apply(&self, backends: &[[u8; 4]], has_remote: bool) {
         let mut directory = self.directory.clone();
         directory.replicas = backends.iter().map(|address| Arc::new(replica("s/web", *address))).collect();
-        directory.remote_hosts.ways.retain(|_, _| has_remote);
+        directory.remote_hosts.container_routes.retain(|_, _| has_remote);
         self.network.apply_directory(&directory).await.unwrap();
         let port = |port| tcp(8000 + port, &Vec::from_iter(backends.iter().map(|address| ((*address).into(), port))));
         self.network.publish(&[port(80), port(90)]).await.unwrap();

@@ -22,14 +22,15 @@ pub(super) const CLIENT: [u8; 4] = [10, 201, 1, 20];
 pub(super) const SUBNET6: &str = "fd12:3456:789a::/64";
 
 /// One host's directory, given its own address and the other host's.
-pub(super) fn stage(own: Ipv4Addr, other: Ipv4Addr, ways: &[[u8; 4]]) -> Stage {
+pub(super) fn stage(own: Ipv4Addr, other: Ipv4Addr, container_routes: &[[u8; 4]]) -> Stage {
     let mut front = view(1, &[("s/web", Some(200)), ("s/client", None)]);
     front.settings.ipv6 = Some(SUBNET6.parse().unwrap());
     let mut stage = Stage::of(vec![("front", front)]);
-    let ways = ways.iter().map(|container| ((*container).into(), other)).collect();
+    let container_routes = container_routes.iter().map(|container| ((*container).into(), other)).collect();
     let host = Host { node: "other".parse().unwrap(), silent: false, key: None };
     let hosts = [(other, host)].into();
-    stage.0.remote_hosts = RemoteHosts { own: Some(own), port: TUNNEL_PORT, hosts, ways, ..RemoteHosts::default() };
+    stage.0.remote_hosts =
+        RemoteHosts { own: Some(own), port: TUNNEL_PORT, hosts, container_routes, ..RemoteHosts::default() };
     stage
 }
 
@@ -59,7 +60,7 @@ where
 }
 
 /// Dumps the router's tunnel device, routes, rules, neighbours and FDB.
-fn ways(router: &Path) -> String {
+fn container_routes(router: &Path) -> String {
     let file = fs::File::open(router).unwrap();
     let dump = || {
         // The neighbours of all namespaces share a hash table, whose order changes whenever it grows.
@@ -102,7 +103,8 @@ fn containers_of_two_hosts_reach_each_other() {
                 UdpSocket::bind("0.0.0.0:0").unwrap().send_to(word, (Ipv4Addr::from(CLIENT), 82)).unwrap()
             })
         };
-        let strangers = RemoteHosts { hosts: BTreeMap::new(), ways: BTreeMap::new(), ..stage.0.remote_hosts.clone() };
+        let strangers =
+            RemoteHosts { hosts: BTreeMap::new(), container_routes: BTreeMap::new(), ..stage.0.remote_hosts.clone() };
         let remote_hosts = std::mem::replace(&mut stage.0.remote_hosts, strangers);
         network.apply_directory(&stage.0).await.unwrap();
         sends(b"stranger");
@@ -187,17 +189,17 @@ add rule ip closed input udp dport 7640 drop";
 
         // The kernel adds the local route of an IPv6 address in a background task.
         let local_route = format!("local {} dev rst0", crate::ipv6_addresses::next_hop(WIRE));
-        let until_complete = || until("the tunnel's local route", || ways(&router).contains(&local_route));
+        let until_complete = || until("the tunnel's local route", || container_routes(&router).contains(&local_route));
         until_complete().await;
-        let before = ways(&router);
+        let before = container_routes(&router);
         let second = Network::open(config(&dir)).await.unwrap();
         second.apply_directory(&stage.0).await.unwrap();
-        assert_eq!(ways(&router), before, "an agent that takes over changes nothing");
+        assert_eq!(container_routes(&router), before, "an agent that takes over changes nothing");
         second.publish(&[tcp(8080, &[(WEB.into(), 80)])]).await.unwrap();
 
         run("nft add table ip other");
         // A new device has a different index, and the kernel lists restored entries in a different order.
-        let leading = |router| ways(router).lines().skip(1).map(str::to_owned).collect::<BTreeSet<_>>();
+        let leading = |router| container_routes(router).lines().skip(1).map(str::to_owned).collect::<BTreeSet<_>>();
         let leading_before = leading(&router);
         for damage in [
             "ip link delete rst0",
@@ -228,7 +230,7 @@ add rule ip closed input udp dport 7640 drop";
         assert!(run("nft list tables").contains("table ip other"));
 
         stage.0.replicas.retain(|replica| &*replica.name != "web.1");
-        stage.0.remote_hosts.ways.clear();
+        stage.0.remote_hosts.container_routes.clear();
         second.apply_directory(&stage.0).await.unwrap();
         // More connections than the kernel would send ICMP errors for.
         for _ in 0..30 {
@@ -239,7 +241,7 @@ add rule ip closed input udp dport 7640 drop";
         within(&router, || run("ip rule delete priority 2"));
         stage.0.remote_hosts.hosts.clear();
         Network::open(config(&dir)).await.unwrap().apply_directory(&stage.0).await.unwrap();
-        assert!(!ways(&router).contains(&NEIGHBOUR.to_string()), "{}", ways(&router));
+        assert!(!container_routes(&router).contains(&NEIGHBOUR.to_string()), "{}", container_routes(&router));
         drop(web);
         as_agent(&there, &dir_of_agent, |network| async move { network.remove().await.unwrap() });
     });
@@ -269,10 +271,10 @@ fn a_node_that_had_this_hosts_address_does_not_break_the_tunnel() {
         let network = Network::open(config(&dir)).await.unwrap();
         let mut stage = stage(WIRE, NEIGHBOUR, &[WEB]);
         stage.0.remote_hosts.hosts.insert(WIRE, Host { node: "gone".parse().unwrap(), silent: true, key: None });
-        stage.0.remote_hosts.ways.insert(CLIENT.into(), WIRE);
+        stage.0.remote_hosts.container_routes.insert(CLIENT.into(), WIRE);
         network.apply_directory(&stage.0).await.unwrap();
         assert!(!*network.is_cut_off().borrow());
-        let routes = ways(&dir.join("run/router/netns"));
+        let routes = container_routes(&dir.join("run/router/netns"));
         assert!(routes.contains("10.201.1.11 via 198.51.100.2") && !routes.contains("10.201.1.20"), "{routes}");
     });
 }
@@ -367,7 +369,7 @@ fn a_smaller_path_mtu_between_hosts_loses_nothing() {
         assert_eq!([here, there.join().unwrap()], [LENGTH as u64; 2]);
 
         // The router's cached path MTU entry is not mistaken for a route after the container has gone.
-        stage.0.remote_hosts.ways.clear();
+        stage.0.remote_hosts.container_routes.clear();
         network.apply_directory(&stage.0).await.unwrap();
         within(&dir.join("run/router/netns"), || {
             ["add", "delete"].map(|verb| run(&format!("ip rule {verb} priority 9")))

@@ -225,7 +225,7 @@ impl<'a> Backends<'a> {
             }
             let Some(host) = hosts.others.get(&replica.node) else { continue };
             for (_, address) in replica.addresses.iter().filter(|(network, _)| set.networks.contains_key(*network)) {
-                routes.ways.insert(*address, host.address);
+                routes.container_routes.insert(*address, host.address);
                 routes.tasks.insert(*address, task.clone());
             }
             self.replicas.extend(remote_dns_entry(set, replica).map(Arc::new));
@@ -242,7 +242,7 @@ impl<'a> Backends<'a> {
                 Standing::Silent => add_backend(&mut unresponsive, shared_ports, address),
                 Standing::Hidden | Standing::Starting | Standing::NotReady => {}
             }
-            routes.ways.insert(address, host.address);
+            routes.container_routes.insert(address, host.address);
             routes.tasks.insert(address, task.clone());
             // To forward to the address, this host needs the settings of its network, even without a container on it.
             for (network, _) in replica.addresses.iter().filter(|(_, candidate)| **candidate == address) {

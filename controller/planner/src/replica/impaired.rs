@@ -16,6 +16,10 @@
 //!
 //! If all replicas are `Untested`, the last one keeps the traffic. It is tested once another has passed, and is
 //! restarted too if one fails first.
+//!
+//! For example, all three replicas of `web` hang. `web.1` and `web.2` leave load balancing, while `web.3` keeps the
+//! traffic. `web.1` fails its probe without traffic too, so it is `Broken`, and is restarted together with `web.3`. Had
+//! it passed, the service would only be overloaded, and would lose at most one replica every two minutes.
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 

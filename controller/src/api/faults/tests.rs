@@ -24,14 +24,14 @@ fn world() -> World {
     world
 }
 
-fn cut(node: &str, from: Option<&str>) -> Wanted {
-    Wanted::Cut(wire::CutFault { node: node.to_owned(), from: from.map(str::to_owned) })
+fn cut(node: &str, from: Option<&str>) -> Requested {
+    Requested::Cut(wire::CutFault { node: node.to_owned(), from: from.map(str::to_owned) })
 }
 
-fn plan(world: &World, fault: Wanted, seconds: u64, long: bool) -> Result<Fault, String> {
+fn plan(world: &World, fault: Requested, seconds: u64, long: bool) -> Result<Fault, String> {
     let lasts = seconds * 1_000_000;
     let request = wire::BeginFaultRequest { fault: Some(fault), lasts, long };
-    let planned = planned(&world.state, request, Some("request"), "ann".to_owned(), world.now);
+    let planned = build_fault(&world.state, request, Some("request"), "ann".to_owned(), world.now);
     planned.map_err(|status| status.message().to_owned())
 }
 
@@ -47,7 +47,7 @@ fn every_fault_has_its_end() {
     plan(&world, cut("a", None), 601, true).expect("it was asked for");
     assert!(plan(&world, cut("a", None), 86_401, true).is_err());
     let kill = wire::KillFault { node: "a".to_owned(), daemon: wire::kill_fault::Daemon::Agent.into() };
-    let kill = plan(&world, Wanted::Kill(kill), 0, false).expect("planned");
+    let kill = plan(&world, Requested::Kill(kill), 0, false).expect("planned");
     assert_eq!(kill.since, kill.until);
 }
 
@@ -58,7 +58,7 @@ fn invalid_faults_are_refused_with_a_reason() {
     assert!(refused(cut("c", None)).starts_with("there is no node c"));
     assert_eq!(refused(cut("a", Some("a"))), "a cannot be cut off from itself");
     assert!(
-        refused(Wanted::Slow(wire::SlowFault { node: "a".to_owned(), ..Default::default() })).contains("specify a")
+        refused(Requested::Slow(wire::SlowFault { node: "a".to_owned(), ..Default::default() })).contains("specify a")
     );
 }
 
@@ -68,7 +68,7 @@ fn only_what_leads_to_the_other_side_is_cut() {
     let fault = plan(&world, cut("a", Some("b")), 30, false).expect("planned");
     // The order is half a second late, which does not extend the fault.
     let now = fault.since.plus(HEAD_START);
-    let order = to_node(&world.state, &fault, &node_id("a"), now).expect("an order");
+    let order = build_order(&world.state, &fault, &node_id("a"), now).expect("an order");
     assert_eq!((order.after, order.lasts), (0, 29_500_000));
     assert_eq!(order.what, Some(fault_to_begin::What::Cut(wire::CutOrder { from: vec!["10.0.0.2".to_owned()] })));
 }
@@ -80,19 +80,22 @@ fn faults_are_listed_until_they_end() {
     let begin = Command::BeginFault { fault: Box::new(fault.clone()) };
     world.apply(begin.clone());
     world.apply(begin);
-    assert_eq!(named(&world.state, &[fault.id.as_str()[..3].to_owned()]).expect("it is on").len(), 1);
-    assert!(named(&world.state, &["x".to_owned()]).is_err() && named(&world.state, &[String::new()]).is_err());
+    assert_eq!(find_by_prefix(&world.state, &[fault.id.as_str()[..3].to_owned()]).expect("it is on").len(), 1);
+    assert!(
+        find_by_prefix(&world.state, &["x".to_owned()]).is_err()
+            && find_by_prefix(&world.state, &[String::new()]).is_err()
+    );
     let restored = ClusterState::decode(&world.state.encode()).expect("a snapshot");
-    assert_eq!(reported(&restored), [fault.clone().into()]);
+    assert_eq!(list_for_response(&restored), [fault.clone().into()]);
     for _ in 0..2 {
         world.apply(Command::EndFaults { faults: [fault.id.clone()].into(), end: FaultEnd::By("bob".to_owned()) });
     }
-    assert!(reported(&world.state).is_empty());
+    assert!(list_for_response(&world.state).is_empty());
     // An instantaneous fault is not listed after it has happened.
     let kill = wire::KillFault { node: "a".to_owned(), daemon: wire::kill_fault::Daemon::Agent.into() };
-    let kill = plan(&world, Wanted::Kill(kill), 0, false).expect("planned");
+    let kill = plan(&world, Requested::Kill(kill), 0, false).expect("planned");
     world.apply(Command::BeginFault { fault: Box::new(kill.clone()) });
-    assert!(reported(&world.state).is_empty() && named(&world.state, &[]).expect("all").is_empty());
+    assert!(list_for_response(&world.state).is_empty() && find_by_prefix(&world.state, &[]).expect("all").is_empty());
     world.apply(Command::EndFaults { faults: [kill.id.clone()].into(), end: FaultEnd::Time });
     assert!(world.state.faults.is_empty());
     let events: Vec<String> = world.state.events().map(|event| event.message.clone()).collect();
@@ -105,9 +108,9 @@ fn faults_are_listed_until_they_end() {
     assert!(events.ends_with(&expected), "{events:?}");
 }
 
-fn link(side: &str, other: &str) -> Wanted {
+fn link(side: &str, other: &str) -> Requested {
     let slow = Some(wire::SlowFault { loss: 5, ..Default::default() });
-    Wanted::Link(wire::LinkFault { side: side.to_owned(), other: other.to_owned(), slow })
+    Requested::Link(wire::LinkFault { side: side.to_owned(), other: other.to_owned(), slow })
 }
 
 #[test]
@@ -115,7 +118,7 @@ fn each_node_of_a_link_slows_the_tunnel_to_its_peers() {
     let world = world();
     for (side, other) in [("a", "b"), ("a", "site=x"), ("site=x", "a"), ("site=x", "site=x")] {
         let fault = plan(&world, link(side, other), 30, false).unwrap();
-        let peers = |node: &NodeId| match to_node(&world.state, &fault, node, world.now).unwrap().what {
+        let peers = |node: &NodeId| match build_order(&world.state, &fault, node, world.now).unwrap().what {
             Some(fault_to_begin::What::Link(order)) => order.peers,
             other => panic!("{other:?}"),
         };
@@ -136,7 +139,7 @@ fn a_renewal_is_stored_without_an_event() {
     world.apply(Command::RenewFault { fault: fault.id.clone(), until });
     assert_eq!(world.state.events().count(), events);
     let restored = ClusterState::decode(&world.state.encode()).unwrap();
-    assert_eq!(reported(&restored), [wire::Fault::from(Fault { until, ..fault })]);
+    assert_eq!(list_for_response(&restored), [wire::Fault::from(Fault { until, ..fault })]);
 }
 
 #[test]
@@ -147,7 +150,7 @@ fn a_drain_expires_but_never_undoes_that_of_a_user() {
     {
         let mut world = world();
         let availability = |world: &World| world.state.nodes[&node_id("a")].availability;
-        let fault = plan(&world, Wanted::Drain("a".to_owned()), 30, false).unwrap();
+        let fault = plan(&world, Requested::Drain("a".to_owned()), 30, false).unwrap();
         world.set_availability("a", before);
         world.apply(Command::BeginFault { fault: Box::new(fault.clone()) });
         assert_eq!(availability(&world), Drain);

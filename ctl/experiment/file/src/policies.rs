@@ -20,7 +20,7 @@ pub(crate) fn report_if_misspelled(context: &mut Context<'_>, entry: &Entry) -> 
 
 fn flow_style(node: &Node) -> String {
     match &node.value {
-        Value::Null | Value::Told => "null".to_owned(),
+        Value::Null | Value::AlreadyReported => "null".to_owned(),
         Value::Scalar { text, .. } => scalar(text),
         Value::Sequence(items) => format!("[{}]", Vec::from_iter(items.iter().map(flow_style)).join(", ")),
         Value::Mapping(entries) => {

@@ -105,10 +105,10 @@ fn identifier(text: &str) -> &str {
 fn visit(node: &mut Node, key: &str, replace: &mut dyn FnMut(&str, Span, &str) -> Option<String>) {
     let span = node.span;
     match &mut node.value {
-        Value::Null | Value::Told => {}
+        Value::Null | Value::AlreadyReported => {}
         Value::Scalar { text, .. } => match replace(key, span, text.as_str()) {
             Some(replaced) => *text = replaced,
-            None => node.value = Value::Told,
+            None => node.value = Value::AlreadyReported,
         },
         Value::Sequence(items) => {
             for item in items {

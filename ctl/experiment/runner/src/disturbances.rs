@@ -10,7 +10,7 @@ use roster_experiment_file::{Fault as Planned, PlannedFault};
 use roster_model::{
     cause::{Cause, StopReason},
     event::Action,
-    fault::{Fault, What},
+    fault::{Fault, FaultKind},
     id::{ServiceId, ServiceName, Slot, TaskId, Version},
     report::{Event, Subject},
     spec::{RestartCondition, StackSpec},
@@ -39,7 +39,7 @@ pub struct History<'a> {
 impl History<'_> {
     pub fn outside_causes(&self) -> Vec<String> {
         // The stack is new, so an earlier `squeeze` is not on one of its containers.
-        let earlier = self.start.faults.iter().filter(|fault| !matches!(fault.what, What::Squeeze { .. }));
+        let earlier = self.start.faults.iter().filter(|fault| !matches!(fault.what, FaultKind::Squeeze { .. }));
         let mut causes = Vec::from_iter(
             earlier.map(|Fault { id, what, by, .. }| format!("fault {id} was active: {what} (by {by})")),
         );
@@ -164,7 +164,9 @@ impl History<'_> {
             (Subject::Node { .. }, Some(Action::Fault)) => is_foreign_fault,
             (Subject::Node { node }, Some(action)) if self.uses_node(node.as_str()) => match action {
                 Action::Down => !self.network_faults().any(|what| what.agents().contains(node) || self.returns(event)),
-                Action::Drain => !self.own_faults.iter().any(|fault| fault.what == What::Drain { node: node.clone() }),
+                Action::Drain => {
+                    !self.own_faults.iter().any(|fault| fault.what == FaultKind::Drain { node: node.clone() })
+                }
                 _ => matches!(action, Action::Maintenance | Action::Remove),
             },
             _ if !self.is_about_stack(event) => false,
@@ -191,9 +193,11 @@ impl History<'_> {
     }
 
     /// The run's faults that can make a node miss its heartbeats. A slow link affects only the overlay network.
-    fn network_faults(&self) -> impl Iterator<Item = &What> {
+    fn network_faults(&self) -> impl Iterator<Item = &FaultKind> {
         let faults = self.own_faults.iter().map(|fault| &fault.what);
-        faults.filter(|what| matches!(what, What::Cut { .. } | What::Slow { .. } | What::Link { slowness: None, .. }))
+        faults.filter(|what| {
+            matches!(what, FaultKind::Cut { .. } | FaultKind::Slow { .. } | FaultKind::Link { slowness: None, .. })
+        })
     }
 
     /// Whether a node is Ready again later, as when it was only on the other side of a partition.

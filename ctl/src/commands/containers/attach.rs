@@ -28,7 +28,7 @@ pub(crate) async fn run(args: Attach, client: LiveClient<Transport>) -> Result<O
         explains: true,
     };
     match session.watch(client).await? {
-        SessionResult::Ended(ending) | SessionResult::Insisted(ending) => Ok(ending),
+        SessionResult::Ended(ending) | SessionResult::Interrupted(ending) => Ok(ending),
         SessionResult::Detached(name) => {
             anstream::eprintln!("detached from {name}");
             Ok(Outcome::Done)

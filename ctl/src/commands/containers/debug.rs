@@ -55,7 +55,7 @@ pub(crate) async fn run(args: Debug, client: LiveClient<Transport>) -> Result<Ou
         explains: false,
     };
     match session.watch(client).await? {
-        SessionResult::Ended(ending) | SessionResult::Insisted(ending) => Ok(ending),
+        SessionResult::Ended(ending) | SessionResult::Interrupted(ending) => Ok(ending),
         SessionResult::Detached(name) => {
             Err(Error::Refused(format!("{name}'s node detached from the program unexpectedly")))
         }

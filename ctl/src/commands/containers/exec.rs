@@ -58,7 +58,7 @@ pub(crate) async fn run(args: Exec, options: &ConnectOptions) -> Result<Outcome,
         explains: false,
     };
     match notes.with_difference(notes.with_fetch(Box::pin(session.watch(client)))).await? {
-        SessionResult::Ended(ending) | SessionResult::Insisted(ending) => Ok(ending),
+        SessionResult::Ended(ending) | SessionResult::Interrupted(ending) => Ok(ending),
         SessionResult::Detached(name) => {
             if !detach {
                 anstream::eprintln!("detached from {name}; the program keeps running, and `rctl top {name}` shows it");

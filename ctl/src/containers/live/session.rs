@@ -65,7 +65,7 @@ pub(crate) enum SessionResult {
     /// The user detached and the program keeps running; holds the container's name.
     Detached(String),
     /// A signal made rctl stop waiting for the program.
-    Insisted(Outcome),
+    Interrupted(Outcome),
 }
 
 impl Session {
@@ -114,7 +114,7 @@ impl Session {
             Ok(SessionEnd::Exit(exit)) => exit,
             Ok(SessionEnd::LetGo | SessionEnd::Keys) => return Ok(SessionResult::Detached(target.name)),
             Ok(SessionEnd::Signal(number)) => {
-                return Ok(SessionResult::Insisted(Outcome::Program(u8::try_from(128 + number).unwrap_or(u8::MAX))));
+                return Ok(SessionResult::Interrupted(Outcome::Program(u8::try_from(128 + number).unwrap_or(u8::MAX))));
             }
             // A broken connection does not stop a program that outlives its session.
             Err(Error::BrokenOff(words)) if self.lasting => {

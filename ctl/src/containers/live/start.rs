@@ -88,7 +88,7 @@ pub(crate) async fn attend(
             anstream::eprintln!("detached from {replica}; {hint}");
             Ending::Left(Outcome::Done)
         }
-        SessionResult::Insisted(outcome) => {
+        SessionResult::Interrupted(outcome) => {
             anstream::eprintln!("{name} keeps running; {hint}");
             Ending::Left(outcome)
         }

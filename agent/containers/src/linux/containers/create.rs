@@ -174,7 +174,7 @@ impl Containers {
     ) -> Result<oci_spec::runtime::Spec, RuntimeError> {
         let dir = self.layer_dir(&assignment.task);
         let impossible = |error| RuntimeError { cause: cause(error), transient: false };
-        let cdi = self.config.cdi.look().edits(&assignment.spec.rights.cdi).map_err(impossible)?;
+        let cdi = self.config.cdi.refresh().edits(&assignment.spec.rights.cdi).map_err(impossible)?;
         let task_spec = assignment.spec.clone();
         let device_nodes = cdi.device_nodes.clone();
         let devices = blocking(move || HostDevices::of(&task_spec, &device_nodes)).await.map_err(impossible)?;
@@ -315,7 +315,7 @@ impl Containers {
             let cause = Cause::Impossible { what: "sharing the namespaces of another container".to_owned(), reason };
             return Err(RuntimeError { cause, transient: false });
         }
-        let seen = self.see(task)?.ok_or_else(severed)?;
+        let seen = self.find_running(task)?.ok_or_else(severed)?;
         Ok(Some(Partner { init: seen.init, ipc, pid, network }))
     }
 

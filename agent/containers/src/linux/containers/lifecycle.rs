@@ -9,7 +9,7 @@ use roster_shim::{clock::BootTime, lease::LeaseFile, report::cause};
 use roster_util::task::blocking;
 use tracing::warn;
 
-use super::{Containers, Seen, stop_signal, unknown};
+use super::{Containers, RunningContainer, stop_signal, unknown};
 use crate::{
     Ended, Exit, RuntimeError, StopSignal,
     linux::{failure::failed, readiness, signal_handlers},
@@ -84,7 +84,7 @@ impl Containers {
 
     /// Returns once all processes are frozen. If some do not freeze in time, all are thawed.
     pub fn freeze(&self, task: &TaskId) -> Result<(), RuntimeError> {
-        if self.see(task)?.is_none() {
+        if self.find_running(task)?.is_none() {
             return Ok(());
         }
         // A user's pause replaces a freeze fault, which would otherwise thaw the container when it expires.
@@ -129,7 +129,7 @@ impl Containers {
         }
     }
 
-    pub fn see(&self, task: &TaskId) -> Result<Option<Seen>, RuntimeError> {
+    pub fn find_running(&self, task: &TaskId) -> Result<Option<RunningContainer>, RuntimeError> {
         let bundle = self.bundle(task);
         let unreadable = |error| failed(format!("read the records in {}", bundle.0.display()), error);
         let Some(running) = bundle.running().map_err(unreadable)? else { return Ok(None) };
@@ -137,7 +137,7 @@ impl Containers {
             return Ok(None);
         }
         let disk = self.disks.of(task).exists().then(|| self.layer_dir(task));
-        Ok(Some(Seen { task: task.clone(), init: running.init, cgroup: self.cgroup(task)?, disk }))
+        Ok(Some(RunningContainer { task: task.clone(), init: running.init, cgroup: self.cgroup(task)?, disk }))
     }
 
     pub async fn kill(self: &Arc<Self>, task: &TaskId) -> Result<(), RuntimeError> {

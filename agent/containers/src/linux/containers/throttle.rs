@@ -37,7 +37,7 @@ impl Containers {
     pub(super) fn squeeze_of(&self, task: &TaskId) -> Option<Squeezed> {
         let squeezed = self.bundle(task).squeezed().ok().flatten()?;
         // An exited container still has its record, so check that it is running.
-        self.see(task).is_ok_and(|seen| seen.is_some()).then_some(squeezed)
+        self.find_running(task).is_ok_and(|seen| seen.is_some()).then_some(squeezed)
     }
 
     /// Whether the container is frozen by a fault, which must not be reported as a pause.

@@ -160,7 +160,10 @@ fn remote_replicas_are_exposed_according_to_their_state() {
     let on_network = exposure(&joined, &remote(&all));
     let names = on_network.directory.replicas.iter().map(|replica| (&*replica.name, replica.ready));
     assert_eq!(names.collect::<Vec<_>>(), [("web.2", true), ("web.3", false), ("web.4", false)]);
-    assert_eq!(on_network.directory.remote_hosts.ways, (2..=5).map(|last| (address(last), host(2))).collect());
+    assert_eq!(
+        on_network.directory.remote_hosts.container_routes,
+        (2..=5).map(|last| (address(last), host(2))).collect()
+    );
     let ports = |exposure: &Exposure| -> Vec<_> {
         exposure.ports.iter().map(|port| (port.port, port.backends.clone())).collect()
     };
@@ -169,7 +172,10 @@ fn remote_replicas_are_exposed_according_to_their_state() {
 
     let moved = Assignment { addresses: [(network.clone(), address(2))].into(), ..assignment("moved", RUN) };
     let after_move = exposure(&AssignmentSet { tasks: [(id("moved"), moved)].into(), ..joined.clone() }, &remote(&all));
-    assert!(!after_move.directory.remote_hosts.ways.contains_key(&address(2)), "the address has moved to this host");
+    assert!(
+        !after_move.directory.remote_hosts.container_routes.contains_key(&address(2)),
+        "the address has moved to this host"
+    );
 
     // A host that is on none of the networks still serves published ports, even if the replicas' node is unresponsive.
     let off_network = exposure(&AssignmentSet::default(), &remote(&all[2..]));

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
     event::Action,
-    fault::{Fault, What},
+    fault::{Fault, FaultKind},
     id::{FaultId, NodeId},
     node::Availability,
     time::Timestamp,
@@ -19,7 +19,7 @@ use crate::state::{
 
 impl Edit<'_> {
     pub(super) fn begin_fault(&mut self, fault: &Fault) -> Result<(), CommandError> {
-        let is_drain = matches!(fault.what, What::Drain { .. });
+        let is_drain = matches!(fault.what, FaultKind::Drain { .. });
         let node = self.state.nodes.get(fault.what.node());
         let is_active = node.is_some_and(|node| node.current_availability() == Availability::Active);
         if self.state.faults.contains_key(&fault.id) || is_drain && !is_active {
@@ -46,8 +46,8 @@ impl Edit<'_> {
     }
 
     /// Sets the node's availability if the fault is a drain, which makes plans stale as a user's drain does.
-    fn apply_drain_fault(&mut self, kind: &What, availability: Availability) {
-        if let What::Drain { node } = kind {
+    fn apply_drain_fault(&mut self, kind: &FaultKind, availability: Availability) {
+        if let FaultKind::Drain { node } = kind {
             self.put_availability(node, availability);
             (self.state.plan_base, self.state.intent_base) = (self.version, self.version);
         }
@@ -55,7 +55,7 @@ impl Edit<'_> {
 
     /// Removes the node's drain fault, so that its expiry does not undo what a user has done to the node since.
     pub(super) fn forget_drain_fault(&mut self, node: &NodeId) {
-        let kind = What::Drain { node: node.clone() };
+        let kind = FaultKind::Drain { node: node.clone() };
         let id = self.state.faults.values().find(|fault| fault.what == kind).map(|fault| fault.id.clone());
         if let Some(id) = id {
             self.state.faults.remove(&id);
@@ -83,9 +83,9 @@ impl Edit<'_> {
     }
 
     /// Records the event for the affected task if it still exists, otherwise for the node.
-    fn emit_fault(&mut self, kind: &What, message: String) {
+    fn emit_fault(&mut self, kind: &FaultKind, message: String) {
         let task = match kind {
-            What::Squeeze { task, .. } => self.state.tasks.get(task),
+            FaultKind::Squeeze { task, .. } => self.state.tasks.get(task),
             _ => None,
         };
         match task.cloned() {

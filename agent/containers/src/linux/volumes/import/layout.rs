@@ -2,6 +2,17 @@
 //!
 //! A project directory and its exports have the files below [`STORED_ENTRY`], beside the manifest. Other volumes and
 //! archives have them in their root directory.
+//!
+//! The archive has been extracted to `staging/files`. For an archive with the file `a`, the two conversions are:
+//!
+//! ```text
+//!                       before                        after
+//! a project's export    staging/files/files/a         staging/files/a
+//! into a plain volume   staging/files/sent.json       staging/original/sent.json
+//!
+//! a plain archive into  staging/files/a               staging/files/files/a
+//! a project directory                                 staging/files/sent.json
+//! ```
 
 use std::{
     fs::{self, File},
@@ -46,6 +57,7 @@ pub(in crate::linux::volumes) fn convert(
     match (layout, is_project_export(&root)?) {
         // The export of a single file does not have that file's name, so it stays as it is.
         (Some(ImportLayout::Plain), true) if has_directory => {
+            // The inner directory takes the place of the archive's root.
             renameat(staging, FILES, staging, ORIGINAL)?;
             renameat(&root, STORED_ENTRY, staging, FILES)?;
             let inner = fd::open_dir_at(staging, FILES.as_ref())?;
@@ -59,6 +71,7 @@ pub(in crate::linux::volumes) fn convert(
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
+            // The archive's root becomes the inner directory of a new root.
             renameat(staging, FILES, staging, ORIGINAL)?;
             mkdirat(staging, FILES, Mode::from_bits_truncate(0o755))?;
             let outer = fd::open_dir_at(staging, FILES.as_ref())?;

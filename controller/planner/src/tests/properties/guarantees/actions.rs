@@ -20,7 +20,7 @@ use roster_controller_core::state::{
 use roster_model::{
     cause::Cause,
     container::Container,
-    fault::{Fault, What},
+    fault::{Fault, FaultKind},
     id::{NodeId, ServiceId, Slot, VolumeName},
     node::{Availability, Capacity, NodeDescription, NodeState},
     spec::{
@@ -633,7 +633,7 @@ fn on_node(simulation: &mut Simulation, name: &str, action: NodeAction) {
             let faults = world.state.faults.keys().cloned().collect();
             world.apply(Command::EndFaults { faults, end: FaultEnd::Time });
             let (id, since, until) = ("1a".parse().unwrap(), world.now, world.now.plus(Duration::from_secs(60)));
-            let fault = Fault { id, what: What::Drain { node }, by: "admin".to_owned(), since, until };
+            let fault = Fault { id, what: FaultKind::Drain { node }, by: "admin".to_owned(), since, until };
             Command::BeginFault { fault: Box::new(fault) }
         }
         NodeAction::Exclude => {
