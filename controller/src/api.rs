@@ -29,7 +29,7 @@ mod rollouts;
 mod stored_form;
 mod watch;
 
-use std::{future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
+use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
 use roster_controller_core::state::{
     ClusterState, MAX_NODE_LABELS,
@@ -45,27 +45,26 @@ use roster_proto::{
     call,
     wire::{self, control_server::Control},
 };
-use tokio::sync::{Mutex, mpsc};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
-use tracing::Instrument;
 
 use crate::{
     cluster::{Cluster, Requester},
     images::{
-        self,
+        self, ImagesApi,
         resolve::{KnownImages, local_pins, refuse_missing_images},
     },
     leader::incidents::Incidents,
+    membership::{self, member_problems},
     nodes::{broker::Broker, route_acks::RouteAcks},
     peers::Peers,
     requests::{filter::Selection, history, redaction::Redaction, refusals, validate},
     rpc::{
         forward::requester,
-        pages::Pages,
-        reply::{self, Reply, ReplyStream, read},
-        status::{invalid_id, malformed, not_read, retry_safe},
+        pages::{self, Pages},
+        reply::{self, Reply, ReplyStream, is_stale, read},
+        status::{invalid_id, malformed},
     },
     security::{auth::access_of, vault::Vault},
     volumes::{self, api::VolumesApi},
@@ -89,6 +88,7 @@ pub struct Api {
     pub(crate) incidents: Arc<Incidents>,
     pub(crate) metric_history: Arc<crate::leader::metric_history::MetricHistory>,
     pub(crate) volumes: VolumesApi,
+    pub(crate) images: ImagesApi,
     /// Held by the watch that is building a message.
     pub(crate) watch_lock: Arc<Mutex<()>>,
     pub(crate) shutdown: CancellationToken,
@@ -301,7 +301,7 @@ impl Control for Api {
         let mut settling = placement::settling(&state, &self.cluster.clock(&state));
         Ok(reply::stream(&self.shutdown, async move |replies| {
             let (mut brake, mut faults) =
-                (state.brake.as_ref().map(cluster::brake_to_wire), faults::list_for_response(&state));
+                (state.brake.as_ref().map(membership::api::brake_to_wire), faults::list_for_response(&state));
             let nodes = state.nodes.values().map(|node| wire::Node::from(node.as_ref().clone()));
             let answers = Pages::of(nodes).map(|nodes| {
                 let loads = nodes.iter().filter_map(|node| NodeId::new(node.id.as_str()).ok());

@@ -47,8 +47,7 @@ use roster_util::task::blocking;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-pub use self::host::{host::data_dir::Step, listen::Listeners};
-use self::volumes::api::VolumesApi;
+pub use self::host::{data_dir::Step, listen::Listeners};
 use self::{
     api::Api,
     cluster::{Cluster, metrics::Metrics},
@@ -59,6 +58,7 @@ use self::{
         key::KeyFiles,
         listen::ListenError,
     },
+    images::ImagesApi,
     images::maintenance::Images,
     leader::{Reconciler, autoscale::Autoscaler, faults::Faults, incidents::Incidents, metric_history::MetricHistory},
     membership::{
@@ -81,6 +81,7 @@ use self::{
         vault::Vault,
     },
     server::serve::{Apis, Middleware, ServeError, Services},
+    volumes::api::VolumesApi,
 };
 
 /// Grace period for calls in progress once the controller is told to stop.
@@ -189,7 +190,7 @@ async fn wait(config: &Arc<Config>, listeners: &Listeners, shutdown: &Cancellati
     if let Some(tcp) = listeners.tcp.clone() {
         let token = stopping.clone();
         servers.spawn(async move {
-            token.run_until_cancelled(auth::reject_connections(&tcp)).await;
+            token.run_until_cancelled(security::auth::reject_connections(&tcp)).await;
             Ok(())
         });
     }
@@ -392,6 +393,7 @@ async fn serve(
     let api = Api {
         metric_history: metric_history.clone(),
         volumes,
+        images: ImagesApi { cluster: cluster.clone(), broker: broker.clone(), shutdown: stopping.clone() },
         peers: peers.clone(),
         cluster: cluster.clone(),
         broker: broker.clone(),
@@ -511,8 +513,14 @@ async fn serve(
         }
     }
     if let Some(scrapes) = scrapes {
-        let served =
-            scrape::serve(scrapes, metrics.clone(), cluster.clone(), sessions, metric_history, stopping.clone());
+        let served = server::scrape::serve(
+            scrapes,
+            metrics.clone(),
+            cluster.clone(),
+            sessions,
+            metric_history,
+            stopping.clone(),
+        );
         servers.spawn(async move { served.await.map_err(RunError::Metrics) });
     }
     Ok(servers)

@@ -25,7 +25,7 @@ use tonic::{Request, Response, Status};
 use super::Api;
 use crate::{
     cluster::Cluster,
-    requests::{history, redaction::Redaction},
+    requests::{discover, history, redaction::Redaction},
     rpc::{
         forward::Origin,
         pages::{self, Pages},

@@ -34,7 +34,6 @@ use super::{Api, containers::targets};
 use crate::{
     dispatch::images::{inspect, variants_for},
     images::{architectures, share},
-    nodes::broker::Broker,
     requests::{
         filter::{Selection, resolve_node},
         validate::{image_reference_allowed, validated},
@@ -146,11 +145,11 @@ fn without_inherited_volumes(mut spec: ServiceSpec) -> ServiceSpec {
 /// Asks the container's node first, because it usually has the image.
 async fn details(api: &Api, image: &str, node: Option<&NodeId>) -> Result<wire::ImageDetails, Status> {
     if let Some(node) = node
-        && let Ok((_, details)) = api.found(image, node.as_str()).await
+        && let Ok((_, details)) = api.images.found(image, node.as_str()).await
     {
         return Ok(details);
     }
-    api.found(image, "").await.map(|(_, details)| details).map_err(|status| match status.code() {
+    api.images.found(image, "").await.map(|(_, details)| details).map_err(|status| match status.code() {
         Code::NotFound => no_such_image(image),
         _ => status,
     })

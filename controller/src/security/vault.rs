@@ -8,7 +8,7 @@
 //! Guarantees: a copy is never overwritten. If two leaders create a key at the same time, both keys remain and the
 //! state names one.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use aws_lc_rs::error::Unspecified;
 use futures::future::join_all;

@@ -25,7 +25,6 @@ use crate::{
     cluster::Cluster,
     dispatch::Dispatcher,
     host::listen::UnixSocket,
-    images::ImagesApi,
     membership::{api::ClusterApi, checks::ChecksApi, enroll::EnrollApi, local::Local},
     peers::RaftService,
     rpc::{forward::Forward, status::retry_elsewhere},
@@ -107,12 +106,10 @@ impl Services {
         let files = FilesServer::new(api.clone()).max_decoding_message_size(MAX_MESSAGE);
         let networks = NetworksServer::new(api.clone()).max_decoding_message_size(MAX_MESSAGE);
         let volumes = VolumesServer::new(api.volumes.clone()).max_decoding_message_size(MAX_MESSAGE);
-        let images =
-            ImagesApi { cluster: api.cluster.clone(), broker: api.broker.clone(), shutdown: api.shutdown.clone() };
-        let builds = BuildsServer::new(images.clone()).max_decoding_message_size(MAX_MESSAGE);
+        let builds = BuildsServer::new(api.images.clone()).max_decoding_message_size(MAX_MESSAGE);
         let faults = FaultsServer::new(api.clone()).max_decoding_message_size(MAX_MESSAGE);
         let scheduler = SchedulerServer::new(api.clone()).max_decoding_message_size(MAX_MESSAGE);
-        let library = LibraryServer::new(images).max_decoding_message_size(MAX_MESSAGE);
+        let library = LibraryServer::new(api.images.clone()).max_decoding_message_size(MAX_MESSAGE);
         let inventory = InventoryServer::new(api.clone());
         let control = ControlServer::new(api).max_decoding_message_size(MAX_MESSAGE);
         let dispatch = DispatchServer::new(dispatcher).max_decoding_message_size(MAX_MESSAGE);

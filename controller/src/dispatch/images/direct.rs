@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use roster_controller_core::state::ClusterState;
 use roster_model::{collect::CollectBTree, id::NodeId};
 use roster_proto::wire::{self, image_answer, request::Request};
 use tokio::sync::OwnedMutexGuard;
