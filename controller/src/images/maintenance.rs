@@ -39,7 +39,7 @@ const MIN_LOOKUP_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
-pub struct Images {
+pub(crate) struct Images {
     cluster: Cluster,
     broker: Arc<Broker>,
     check_interval: Duration,
@@ -87,17 +87,17 @@ impl LookupInputs {
 }
 
 impl Images {
-    pub fn new(cluster: Cluster, broker: Arc<Broker>, check_interval: Duration) -> Self {
+    pub(crate) fn new(cluster: Cluster, broker: Arc<Broker>, check_interval: Duration) -> Self {
         Self { cluster, broker, check_interval, checked_architectures: watch::Sender::default() }
     }
 
     /// The nodes' architectures at the last lookup of the images' architectures.
-    pub fn checked_architectures(&self) -> watch::Receiver<BTreeSet<String>> {
+    pub(crate) fn checked_architectures(&self) -> watch::Receiver<BTreeSet<String>> {
         self.checked_architectures.subscribe()
     }
 
     /// Runs whenever this controller is the leader, until the store stops.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         whenever_leading(&self.cluster, || async {
             tokio::try_join!(self.replicate_images(), self.track_architectures()).map(drop)
         })

@@ -37,7 +37,7 @@ const RETRY: Duration = Duration::from_millis(500);
 const CATCH_UP_WINDOW: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
-pub struct Membership {
+pub(crate) struct Membership {
     cluster: Cluster,
     peers: Peers,
 }
@@ -53,12 +53,12 @@ struct Term {
 }
 
 impl Membership {
-    pub fn new(cluster: Cluster, peers: Peers) -> Self {
+    pub(crate) fn new(cluster: Cluster, peers: Peers) -> Self {
         Self { cluster, peers }
     }
 
     /// Runs whenever this controller is the leader, until the store stops.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         whenever_leading(&self.cluster, || self.lead()).await;
     }
 

@@ -21,18 +21,18 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const MARGIN: u64 = 5;
 
 #[derive(Debug)]
-pub struct NodeLoad {
+pub(crate) struct NodeLoad {
     cluster: Cluster,
     usage: Arc<UsageStore>,
 }
 
 impl NodeLoad {
-    pub fn new(cluster: Cluster, usage: Arc<UsageStore>) -> Self {
+    pub(crate) fn new(cluster: Cluster, usage: Arc<UsageStore>) -> Self {
         Self { cluster, usage }
     }
 
     /// Runs whenever this controller is the leader, until the store stops.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         whenever_leading(&self.cluster, || self.lead()).await;
     }
 

@@ -38,7 +38,7 @@ pub enum FilterError {
 
 /// A filter resolved against a state. A field that is `None` matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Selection {
+pub(crate) struct Selection {
     stack: Option<StackName>,
     service: Option<ServiceId>,
     task: Option<TaskSelection>,
@@ -54,7 +54,7 @@ enum TaskSelection {
 }
 
 impl Selection {
-    pub fn resolve(state: &ClusterState, filter: &wire::Filter) -> Result<Self, FilterError> {
+    pub(crate) fn resolve(state: &ClusterState, filter: &wire::Filter) -> Result<Self, FilterError> {
         let mut selection = Selection::default();
         if let Some(name) = &filter.stack {
             selection.stack = Some(resolve_stack(state, name)?);
@@ -76,7 +76,7 @@ impl Selection {
 
     /// Resolves a name as a replica (`web.2`, which looks like no other kind of name), a service, a stack or a task id.
     /// The first match in this order wins. `NAME/` is always a stack.
-    pub fn named(state: &ClusterState, name: &str) -> Result<Self, FilterError> {
+    pub(crate) fn named(state: &ClusterState, name: &str) -> Result<Self, FilterError> {
         let shown = || name.chars().take(MAX_NAME).collect();
         if name.len() > MAX_NAME {
             let hint = format!(": names have at most {MAX_NAME} characters");
@@ -107,7 +107,7 @@ impl Selection {
         Err(refusal.unwrap_or(FilterError::NotFound { what: "service or task", given: shown(), hint }))
     }
 
-    pub fn has_service(&self, id: &ServiceId) -> bool {
+    pub(crate) fn has_service(&self, id: &ServiceId) -> bool {
         self.stack.as_ref().is_none_or(|stack| *stack == id.stack)
             && self.service.as_ref().is_none_or(|service| service == id)
             && match &self.task {
@@ -116,7 +116,7 @@ impl Selection {
             }
     }
 
-    pub fn has_task(&self, task: &Task) -> bool {
+    pub(crate) fn has_task(&self, task: &Task) -> bool {
         self.has_service(&task.service)
             && match &self.task {
                 Some(TaskSelection::Task(id, _)) => *id == task.id,
@@ -126,12 +126,12 @@ impl Selection {
             && self.node.as_ref().is_none_or(|node| task.node.as_ref() == Some(node))
     }
 
-    pub fn has_node(&self, id: &NodeId) -> bool {
+    pub(crate) fn has_node(&self, id: &NodeId) -> bool {
         self.node.as_ref().is_none_or(|node| node == id)
     }
 
     /// The task id, if exactly one task is selected and its replacements are not.
-    pub fn single_task(&self) -> Option<&TaskId> {
+    pub(crate) fn single_task(&self) -> Option<&TaskId> {
         match &self.task {
             Some(TaskSelection::Task(id, _)) => Some(id),
             _ => None,
@@ -139,7 +139,7 @@ impl Selection {
     }
 
     /// The one service or plain container that is selected by name, if any.
-    pub fn single_service(&self) -> Option<&ServiceId> {
+    pub(crate) fn single_service(&self) -> Option<&ServiceId> {
         match &self.task {
             Some(TaskSelection::Slot(service, _) | TaskSelection::Task(_, service)) => Some(service),
             None => self.service.as_ref(),
@@ -147,12 +147,12 @@ impl Selection {
     }
 
     /// The plain container that is selected by name, if any.
-    pub fn container<'a>(&self, state: &'a ClusterState) -> Option<&'a Arc<Service>> {
+    pub(crate) fn container<'a>(&self, state: &'a ClusterState) -> Option<&'a Arc<Service>> {
         state.services.get(self.single_service()?).filter(|service| service.container.is_some())
     }
 
     /// The one service or plain container that is selected by name, or else the selected services of Compose files.
-    pub fn whole_services<'a>(&'a self, state: &'a ClusterState) -> impl Iterator<Item = &'a ServiceId> {
+    pub(crate) fn whole_services<'a>(&'a self, state: &'a ClusterState) -> impl Iterator<Item = &'a ServiceId> {
         let is_meant = |service: &&Arc<Service>| {
             self.has_service(&service.id)
                 && (self.single_service().is_some() || service.is_applied() && !service.removing)
@@ -161,27 +161,27 @@ impl Selection {
     }
 
     /// Whether the selection is narrower than whole services.
-    pub fn narrows_tasks(&self) -> bool {
+    pub(crate) fn narrows_tasks(&self) -> bool {
         self.task.is_some() || self.node.is_some()
     }
 
     /// Whether the selection filters by anything other than the node.
-    pub fn names_services(&self) -> bool {
+    pub(crate) fn names_services(&self) -> bool {
         self.stack.is_some() || self.service.is_some() || self.task.is_some()
     }
 
     /// Whether the whole stack is selected, not just one of its services.
-    pub fn has_stack(&self, name: &StackName) -> bool {
+    pub(crate) fn has_stack(&self, name: &StackName) -> bool {
         self.stack.as_ref().is_none_or(|stack| stack == name) && self.service.is_none() && !self.narrows_tasks()
     }
 
     /// The one stack that is selected by name, if any.
-    pub fn single_stack(&self) -> Option<&StackName> {
+    pub(crate) fn single_stack(&self) -> Option<&StackName> {
         self.stack.as_ref()
     }
 
     /// The one replica that is selected by name or through a task that the state has, if any.
-    pub fn single_slot<'a>(&'a self, state: &'a ClusterState) -> Option<&'a Slot> {
+    pub(crate) fn single_slot<'a>(&'a self, state: &'a ClusterState) -> Option<&'a Slot> {
         match self.task.as_ref()? {
             TaskSelection::Slot(_, slot) => Some(slot),
             TaskSelection::Task(id, _) => state.tasks.get(id).map(|task| &task.slot),
@@ -189,7 +189,7 @@ impl Selection {
     }
 
     /// Whether a task that may no longer be in the state is selected. `node` is `None` if it is unknown.
-    pub fn has_past_task(&self, task: &TaskId, service: &ServiceId, slot: &Slot, node: Option<&NodeId>) -> bool {
+    pub(crate) fn has_past_task(&self, task: &TaskId, service: &ServiceId, slot: &Slot, node: Option<&NodeId>) -> bool {
         self.has_service(service)
             && match &self.task {
                 Some(TaskSelection::Task(id, _)) => id == task,
@@ -201,7 +201,7 @@ impl Selection {
 }
 
 /// Resolves a node name. The node must exist.
-pub fn resolve_node(state: &ClusterState, name: &str) -> Result<NodeId, FilterError> {
+pub(crate) fn resolve_node(state: &ClusterState, name: &str) -> Result<NodeId, FilterError> {
     let id = NodeId::new(name)?;
     if state.nodes.contains_key(&id) {
         return Ok(id);

@@ -66,7 +66,7 @@ impl InvalidSpec {
 }
 
 /// Returns the spec if it is valid.
-pub fn validated(stack: StackSpec) -> Result<StackSpec, InvalidSpec> {
+pub(crate) fn validated(stack: StackSpec) -> Result<StackSpec, InvalidSpec> {
     let mut problems = Problems::default();
     if stack.services.len() > MAX_SERVICES {
         problems.0.push(format!("{} services; {MAX_SERVICES} are allowed", stack.services.len()));
@@ -95,7 +95,7 @@ pub fn validated(stack: StackSpec) -> Result<StackSpec, InvalidSpec> {
 pub(crate) use self::volumes::validated as validated_volume;
 
 /// Checks a requested replica count.
-pub fn replicas_allowed(replicas: u32) -> Result<(), String> {
+pub(crate) fn replicas_allowed(replicas: u32) -> Result<(), String> {
     if replicas <= MAX_REPLICAS {
         return Ok(());
     }
@@ -103,7 +103,7 @@ pub fn replicas_allowed(replicas: u32) -> Result<(), String> {
 }
 
 /// Checks a network that is created outside a stack.
-pub fn network_allowed(network: &NetworkSpec) -> Result<(), String> {
+pub(crate) fn network_allowed(network: &NetworkSpec) -> Result<(), String> {
     let mut problems = Problems::default();
     problems.network("spec", network);
     match problems.0.is_empty() {
@@ -113,7 +113,7 @@ pub fn network_allowed(network: &NetworkSpec) -> Result<(), String> {
 }
 
 /// Checks an image name or id, for a pull or a removal.
-pub fn image_reference_allowed(image: &str) -> Result<(), String> {
+pub(crate) fn image_reference_allowed(image: &str) -> Result<(), String> {
     if image.is_empty() {
         return Err("is missing: name an image".to_owned());
     }

@@ -47,7 +47,7 @@ const MAX_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_SERVICES_PER_COMMAND: usize = 16;
 
 #[derive(Debug)]
-pub struct Data {
+pub(crate) struct Data {
     cluster: Cluster,
     broker: Arc<Broker>,
 }
@@ -74,12 +74,12 @@ struct SourceQuery {
 }
 
 impl Data {
-    pub fn new(cluster: Cluster, broker: Arc<Broker>) -> Self {
+    pub(crate) fn new(cluster: Cluster, broker: Arc<Broker>) -> Self {
         Self { cluster, broker }
     }
 
     /// Runs whenever this controller is the leader, until the store stops.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         whenever_leading(&self.cluster, || self.lead()).await;
     }
 

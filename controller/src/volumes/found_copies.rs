@@ -124,7 +124,7 @@ impl CopyOrder {
 }
 
 /// Runs whenever this controller is the leader, until the store stops.
-pub async fn run(cluster: Cluster, broker: Arc<Broker>) {
+pub(crate) async fn run(cluster: Cluster, broker: Arc<Broker>) {
     whenever_leading(&cluster, || lead(&cluster, &broker)).await;
 }
 

@@ -46,7 +46,7 @@ const COPYING_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const STOPPED_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
-pub struct Restores {
+pub(crate) struct Restores {
     cluster: Cluster,
     broker: Arc<Broker>,
     moves: Arc<VolumeMoves>,
@@ -58,7 +58,7 @@ pub struct Restores {
 
 /// A restore that is not submitted when this is dropped is abandoned.
 #[derive(Debug)]
-pub struct OpenRequest {
+pub(crate) struct OpenRequest {
     requests: watch::Sender<BTreeSet<u64>>,
     token: u64,
 }
@@ -93,22 +93,22 @@ pub(crate) fn part_order(restore: &Restore, index: usize, step: Step) -> wire::R
 }
 
 impl Restores {
-    pub fn new(cluster: Cluster, broker: Arc<Broker>, moves: Arc<VolumeMoves>) -> Self {
+    pub(crate) fn new(cluster: Cluster, broker: Arc<Broker>, moves: Arc<VolumeMoves>) -> Self {
         Self { cluster, broker, moves, requests: watch::Sender::default(), failures: Mutex::default() }
     }
 
     /// Call this before the restore begins.
-    pub fn open_request(&self, token: u64) -> OpenRequest {
+    pub(crate) fn open_request(&self, token: u64) -> OpenRequest {
         self.requests.send_modify(|tokens| _ = tokens.insert(token));
         OpenRequest { requests: self.requests.clone(), token }
     }
 
-    pub fn last_failure(&self, id: Version) -> Option<String> {
+    pub(crate) fn last_failure(&self, id: Version) -> Option<String> {
         self.failures.lock().get(&id).cloned()
     }
 
     /// Runs whenever this controller is the leader, until the store stops.
-    pub async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         whenever_leading(&self.cluster, || self.lead()).await;
     }
 

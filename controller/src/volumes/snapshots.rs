@@ -49,7 +49,7 @@ const ATTEMPTS: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
-pub struct Snapshots {
+pub(crate) struct Snapshots {
     cluster: Cluster,
     broker: Arc<Broker>,
     /// The volumes of the running attempts. A default copy takes no lock, and ends when one of its volumes is locked.
@@ -79,7 +79,7 @@ impl Drop for GroupLock<'_> {
 
 impl Snapshots {
     /// `copy_interval` is the time between a volume's default copies.
-    pub fn new(cluster: Cluster, broker: Arc<Broker>, copy_interval: Duration) -> Self {
+    pub(crate) fn new(cluster: Cluster, broker: Arc<Broker>, copy_interval: Duration) -> Self {
         Self {
             cluster,
             broker,
@@ -90,7 +90,7 @@ impl Snapshots {
     }
 
     /// Runs whenever this controller is the leader, until the store stops.
-    pub async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         tokio::join!(
             whenever_leading(&self.cluster, || scheduled::lead(&self)),
             whenever_leading(&self.cluster, || default_copies::lead(&self)),

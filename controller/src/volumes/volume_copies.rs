@@ -36,7 +36,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 type Uptimes = BTreeMap<VolumeName, (BTreeSet<TaskId>, Instant)>;
 
 /// Runs whenever this controller is the leader, until the store stops.
-pub async fn run(cluster: Cluster, broker: Arc<Broker>) {
+pub(crate) async fn run(cluster: Cluster, broker: Arc<Broker>) {
     whenever_leading(&cluster, || lead(&cluster, &broker)).await;
 }
 

@@ -50,7 +50,7 @@ const IDLE_PASS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What the leader knows about a move beyond the log.
 #[derive(Clone, Debug, Default)]
-pub struct MoveProgress {
+pub(crate) struct MoveProgress {
     pub sent: u64,
     pub passes: u32,
     pub waits_for: String,
@@ -63,7 +63,7 @@ pub struct MoveProgress {
 }
 
 #[derive(Debug)]
-pub struct VolumeMoves {
+pub(crate) struct VolumeMoves {
     cluster: Cluster,
     broker: Arc<Broker>,
     progress: Mutex<BTreeMap<Version, MoveProgress>>,
@@ -72,16 +72,16 @@ pub struct VolumeMoves {
 }
 
 impl VolumeMoves {
-    pub fn new(cluster: Cluster, broker: Arc<Broker>) -> Self {
+    pub(crate) fn new(cluster: Cluster, broker: Arc<Broker>) -> Self {
         Self { cluster, broker, progress: Mutex::default(), stopping: tokio::sync::Mutex::default() }
     }
 
-    pub fn progress(&self, id: Version) -> MoveProgress {
+    pub(crate) fn progress(&self, id: Version) -> MoveProgress {
         self.progress.lock().get(&id).cloned().unwrap_or_default()
     }
 
     /// Lets the move ignore the disruption budgets.
-    pub async fn force(&self, id: Version) -> Result<(), ChangeError> {
+    pub(crate) async fn force(&self, id: Version) -> Result<(), ChangeError> {
         self.cluster.change(Command::AdvanceMove { id, step: MoveStep::Force }).await.map(drop)
     }
 
@@ -90,7 +90,7 @@ impl VolumeMoves {
     }
 
     /// Runs whenever this controller is the leader, until the store stops.
-    pub async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         whenever_leading(&self.cluster, || self.lead()).await;
     }
 

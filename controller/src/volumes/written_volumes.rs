@@ -71,7 +71,7 @@ impl Scope {
 }
 
 /// Runs whenever this controller is the leader, until the store stops.
-pub async fn run(cluster: Cluster, broker: Arc<Broker>) {
+pub(crate) async fn run(cluster: Cluster, broker: Arc<Broker>) {
     whenever_leading(&cluster, || lead(&cluster, &broker)).await;
 }
 

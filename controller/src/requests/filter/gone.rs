@@ -12,7 +12,7 @@ use super::{FilterError, Selection, TaskSelection};
 
 impl Selection {
     /// Like [`Self::resolve`], but a name that no longer exists refers to the last object that had it.
-    pub fn resolve_past(state: &ClusterState, filter: &wire::Filter) -> Result<Self, FilterError> {
+    pub(crate) fn resolve_past(state: &ClusterState, filter: &wire::Filter) -> Result<Self, FilterError> {
         let error = match Self::resolve(state, filter) {
             Err(error @ (FilterError::NotFound { .. } | FilterError::Misspelled { .. })) => error,
             resolved => return resolved,
@@ -26,7 +26,7 @@ impl Selection {
     }
 
     /// Whether the incident's failed replica, or the task that replaced it, is selected.
-    pub fn has_incident(&self, incident: &Incident) -> bool {
+    pub(crate) fn has_incident(&self, incident: &Incident) -> bool {
         self.has_service(&incident.service)
             && self.node.as_ref().is_none_or(|node| incident.node.as_ref() == Some(node))
             && match &self.task {
