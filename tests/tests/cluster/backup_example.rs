@@ -147,7 +147,8 @@ fn a_database_is_restored_after_its_host_is_lost() {
     cluster.kill("h2");
     cluster.until_nodes("Down", &["h2"]);
 
-    let manual = fs::read_to_string(repository().join("docs/recipes.md")).unwrap().replace("vm2", "h2");
+    let readme = repository().join("deploy/examples/backup/README.md");
+    let manual = fs::read_to_string(readme).unwrap().replace("vm2", "h2");
     let (_, section) = manual.split_once("host is lost\n").unwrap();
     for command in section.lines().take_while(|line| *line != "```").filter_map(|line| line.strip_prefix("rctl ")) {
         cluster.ok(&command.split_whitespace().take_while(|word| *word != "#").collect::<Vec<_>>());

@@ -1,4 +1,4 @@
-//! The recipe for a course in `docs/recipes.md`, with twelve students who work at the same time.
+//! The recipe in `deploy/examples/course`, with twelve students who work at the same time.
 
 use std::{fs, path::PathBuf, thread};
 
@@ -49,8 +49,8 @@ fn all_at_once(students: &[Student<'_>], step: impl Fn(&Student<'_>) + Sync) {
 #[test]
 #[ignore = "needs root"]
 fn twelve_students_see_only_their_own_code_and_data() {
-    let manual = fs::read_to_string(repository().join("docs/recipes.md")).unwrap();
-    let recipe = manual.split_once("## One cluster for a course").unwrap().1;
+    let manual = fs::read_to_string(repository().join("deploy/examples/course/README.md")).unwrap();
+    let recipe = manual.split_once("# One cluster for a course").unwrap().1;
     let compose = recipe.split("```").find_map(|block| block.strip_prefix("yaml\n")).unwrap();
     let cluster = TestCluster::up(3, 1);
     let homes = tempfile::tempdir().unwrap();

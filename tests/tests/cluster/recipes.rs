@@ -1,4 +1,4 @@
-//! The files of `docs/recipes.md`, with real Traefik and keepalived, through updates and a host's failure.
+//! The recipes in `deploy/examples`, with real Traefik and keepalived, through updates and a host's failure.
 
 use std::{fs, path::PathBuf, process::Command, thread};
 
@@ -112,7 +112,6 @@ fn run(command: &mut Command) -> Result<String, Output> {
 #[test]
 fn the_manual_shows_the_tested_files() {
     let read = |path: String| fs::read_to_string(repository().join(path)).unwrap();
-    let text = read("docs/recipes.md".to_owned());
     for example in [
         "traefik-acme/proxy.yaml",
         "traefik-acme/site.yaml",
@@ -123,9 +122,11 @@ fn the_manual_shows_the_tested_files() {
         "ci/deploy.yml",
         "ci/compose.yaml",
     ] {
+        let (directory, _) = example.split_once('/').unwrap();
+        let text = read(format!("deploy/examples/{directory}/README.md"));
         let content = read(format!("deploy/examples/{example}"));
         let mut blocks = text.split("```").filter_map(|block| block.split_once('\n'));
-        assert!(blocks.any(|(_, code)| code == content), "docs/recipes.md differs from deploy/examples/{example}");
+        assert!(blocks.any(|(_, code)| code == content), "deploy/examples/{example} differs from its README.md");
     }
 }
 
