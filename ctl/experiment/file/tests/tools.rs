@@ -1,10 +1,10 @@
-//! Applies the patterns of `docs/experiment-file.md` to the tools' real output, which is saved in `tools/`.
+//! Applies the patterns of `deploy/examples/load-tools` to the tools' real output, which is saved in `tools/`.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
 use roster_experiment_file::{ExperimentFile, FailurePattern};
 
-const MANUAL: &str = include_str!("../../../../docs/experiment-file.md");
+const MANUAL: &str = include_str!("../../../../deploy/examples/load-tools/README.md");
 
 #[track_caller]
 fn assert_metrics(tool: &str, output: &str, expected: &[(&str, f64)]) -> Option<FailurePattern> {
