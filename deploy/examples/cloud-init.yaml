@@ -1,6 +1,11 @@
 #cloud-config
-# A Debian or Ubuntu VM with this user data installs Roster at its first boot, and its agent joins the cluster. Replace
-# TOKEN with the output of `rctl token create --role agent --quiet`, and URL with that of a release's directory.
+# A Debian or Ubuntu VM with this user data installs Roster at its first boot, and its agent joins the cluster.
+#  1. In a checkout, run deploy/release, and put target/dist on your own web server. Use HTTPS, because the checksums
+#     are not signed. Replace URL below with that of the directory there.
+#  2. Replace TOKEN with a join token. User data stays readable inside the VM, so let the token expire soon:
+#       rctl token create --role agent --ttl 1h --uses 10 --quiet
+#  3. Give this file to new VMs as their user data.
+# `rctl node add HOST` later makes such a host known to `rctl cluster upgrade`.
 package_update: true
 packages: [curl, nftables]
 write_files:
