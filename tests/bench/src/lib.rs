@@ -1,5 +1,5 @@
 //! The benchmarks of `deploy/bench`: the real release binaries, compared in the same run with another system (the peer)
-//! where there is one. `docs/performance.md` has the results.
+//! where there is one. `docs/contributing/benchmarks.md` has the results.
 //!
 //! [`orchestrators`] compares whole systems on one host, [`swarms`] and [`etcd`] are the peers in a cluster, and
 //! [`runtimes`] compares the OCI runtimes. Most other modules are one benchmark each, and [`report`] defines the rows.

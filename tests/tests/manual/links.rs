@@ -57,7 +57,8 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 
 /// The pages that a package installs, by their canonical paths.
 fn pages() -> BTreeMap<PathBuf, Page> {
-    let top = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"].map(|name| repository().join(name));
+    let top = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "ctl/experiment/METHOD.md"]
+        .map(|name| repository().join(name));
     let files = entries(&repository().join("docs")).chain(entries(&repository().join("docs/contributing")));
     let paths = files.filter(|path| path.extension().is_some_and(|it| it == "md"));
     paths.chain(top).map(|path| (path.canonicalize().unwrap(), Page::read(&path))).collect()
