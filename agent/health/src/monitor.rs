@@ -112,9 +112,11 @@ impl Monitor {
         &self.expectations
     }
 
-    /// Whether the container gets additional probes, whose failures do not count.
+    /// Whether the container gets additional probes, whose failures do not count. A slow start gets them also after it has
+    /// turned unhealthy, so that it is up as soon as it works.
     pub fn is_starting(&self) -> bool {
-        self.state.health() == Health::Starting
+        let has_time_left = self.last_change.as_ref().is_some_and(|change| change.start_deadline.is_some());
+        self.state.health() == Health::Starting || has_time_left
     }
 
     /// The time from the end of the last probe, or from the container's start, to the next probe.
