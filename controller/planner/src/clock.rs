@@ -13,7 +13,7 @@ use roster_model::{
     cause::Cause,
     id::{NodeId, TaskId, Version},
     node::{Maintenance, Node, NodeState},
-    task::{Health, Task, TaskState},
+    task::{Health, Readiness, Task, TaskState},
     time::Timestamp,
 };
 
@@ -116,7 +116,7 @@ impl Clock {
         }
     }
 
-    /// How long a terminated task was up: with a healthcheck, only while it counted as healthy.
+    /// How long a terminated task was up: with a probe, only while it counted as healthy and had been ready.
     pub(crate) fn up_for(&self, task: &Task) -> Option<Duration> {
         task.status.healthy_for.or_else(|| self.observed.transition(task)?.healthy_for).or_else(|| self.ran_for(task))
     }
@@ -285,7 +285,9 @@ impl Transition {
         let was_pending = previous.is_none_or(|previous| previous.state <= TaskState::Pending);
         let is_newly_assigned = was_pending && task.node.is_some();
         let assigned_at = previous.and_then(|previous| previous.assigned_at).or(is_newly_assigned.then_some(now));
-        let has_healthcheck = task.status.state == TaskState::Running && task.status.health != Health::None;
+        // Otherwise a task that is stopped without ever having been ready would count as up for its whole run.
+        let is_probed = task.status.state == TaskState::Running
+            && (task.status.health != Health::None || task.status.readiness == Readiness::NotReady);
         let local_restarts = task.status.local_restart_count();
         let same_container = previous.filter(|previous| previous.local_restarts == local_restarts);
         let healthy_so_far = same_container.and_then(|previous| previous.healthy_until(now));
@@ -303,7 +305,7 @@ impl Transition {
             local_restarts,
             at: now,
             assigned_at,
-            healthy_for: healthy_so_far.or(has_healthcheck.then_some(Duration::ZERO)),
+            healthy_for: healthy_so_far.or(is_probed.then_some(Duration::ZERO)),
             uptime_before_loss: None,
         }
     }

@@ -29,7 +29,9 @@ pub(super) fn is_safe_after(state: &ClusterState, service: &Service, last: &Task
         let may_finish =
             policy.condition != RestartCondition::Always || policy.is_omitted && !state.restarts(service, task);
         let is_finished = task.status.state == TaskState::Complete && may_finish;
-        return !is_finished && (last.success >= Success::CameUp || task.past.can_fall_back);
+        // A replica that was healthy once may only have been overloaded when the update stopped it.
+        let has_worked = last.success >= Success::CameUp || task.status.healthy_for.is_some();
+        return !is_finished && (has_worked || task.past.can_fall_back);
     }
     // After a reboot, the clocks may not show how long the task has run.
     let was_interrupted = history::exit(task) == Some(Exit::Interrupted) || task.status.state == TaskState::Orphaned;

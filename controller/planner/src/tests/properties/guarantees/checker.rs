@@ -35,7 +35,8 @@ impl Checker<'_> {
             for run in &self.hosts.containers {
                 let name = format!("{}.{}", run.service.name, run.slot);
                 let (started, age) = (run.started, run.process.age);
-                eprintln!("{name} {} from {started} for {age}, up {:?}: {:?}", run.image, run.answered_at, run.exit);
+                let Container { image, version, answered_at, exit, .. } = run;
+                eprintln!("{name} {image} of version {version} from {started} for {age}, up {answered_at:?}: {exit:?}");
             }
             let is_relevant = |event: &&str| event.contains(service.name.as_str()) || event.starts_with("node");
             let events: Vec<&str> = self.world.events.iter().map(String::as_str).filter(is_relevant).collect();
@@ -98,6 +99,11 @@ impl Checker<'_> {
         if is_repair || stopped.is_job || slot_runs.iter().any(|run| run.serves()) {
             return;
         }
+        let volume_move = stopped.volume.as_ref().and_then(|volume| self.world.state.move_of(volume));
+        // Data: the user has asked to replace this replica's data, and it must not write any more.
+        if volume_move.is_some_and(|moved| moved.reason == CopyReason::Import && moved.phase == MovePhase::Stopping) {
+            return;
+        }
         for dependency in servers_needed_by(spec) {
             let desired =
                 self.world.state.services.get(&dependency).filter(|service| !service.removing && !service.stopped);
@@ -112,12 +118,7 @@ impl Checker<'_> {
             self.require(is_met, "no stop while a dependency is failing", service);
         }
         // The move of a volume stops all the replicas that share it.
-        let volume_move = stopped.volume.as_ref().and_then(|volume| self.world.state.move_of(volume));
         if stopped.mounts_project() && volume_move.is_some_and(|moved| moved.phase == MovePhase::Stopping) {
-            return;
-        }
-        // Data: the user has asked to replace this replica's data, and it must not write any more.
-        if volume_move.is_some_and(|moved| moved.reason == CopyReason::Import && moved.phase == MovePhase::Stopping) {
             return;
         }
         // A replica that was already stopping is not told that it has been scaled away.
@@ -265,13 +266,23 @@ impl Checker<'_> {
             |run: &&Container| run.version == service.spec_version && run.has_lasted(policy.monitor.as_secs());
         let is_exempt = policy.failure_action == FailureAction::Continue || self.hosts.disturbed.contains(&service.id);
         let is_proved = replicas.values().flatten().any(has_lasted) || !updated().any(|run| run.serves());
-        // A restart, or a repeated apply, of a spec that has lasted needs no new proof with the default `monitor`.
+        // With the default `monitor`, a spec that has lasted under an earlier version, as before a restart, needs no new
+        // proof. That ends once another spec has started.
         let has_current_spec =
             |run: &Container| service.specs.get(&run.version).is_some_and(|spec| **spec == service.spec.task);
-        let is_restart = has_current_spec(stopped)
-            && policy.monitor == UpdatePolicy::default().monitor
-            && replicas.values().flatten().any(|run| has_current_spec(run) && run.has_lasted(policy.monitor.as_secs()));
-        self.require(is_exempt || is_proved || is_restart, "the first new replica lasts for `monitor`", &service.id);
+        let runs = || replicas.values().flatten();
+        let last_other_start = runs().filter(|run| !has_current_spec(run)).map(|run| run.started).max();
+        let has_been_stable = policy.monitor == UpdatePolicy::default().monitor
+            && runs().any(|run| {
+                has_current_spec(run)
+                    && run.has_lasted(policy.monitor.as_secs())
+                    && Some(run.started) >= last_other_start
+            });
+        self.require(
+            is_exempt || is_proved || has_been_stable,
+            "the first new replica lasts for `monitor`",
+            &service.id,
+        );
     }
 
     /// An agent is about to start a container.
@@ -301,6 +312,9 @@ impl Checker<'_> {
         let service = &self.world.state.services[&new.service];
         let mut all = self.hosts.containers.iter().filter(|run| run.service == new.service && !run.is_orphaned);
         let last = all.clone().rfind(|run| run.slot == new.slot && run.answered_at.is_some());
+        // A task learns its predecessor's ports when it is created, which may be a backoff before its start.
+        let waited = self.world.now.since(self.world.state.tasks[&new.task].created).as_secs();
+        let last = last.filter(|last| last.started + last.answered_at.unwrap_or(0) + waited <= new.started);
         let replaces_server = last.is_some_and(|last| last.app.works() && last.version < new.version && !last.is_job)
             && !all.any(|run| matches!(run.app, App::NeverListens | App::WrongPort) && run.version < new.version);
         let mut runs = self.hosts.containers.iter().filter(|run| run.service == new.service && run.slot == new.slot);

@@ -215,3 +215,42 @@ fn a_short_overload_restarts_nothing() {
         assert_eq!(health_restarts(&comparison), 0, "{setup:?}");
     }
 }
+
+#[test]
+fn a_mistake_during_an_overload_returns_to_the_overloaded_version() {
+    let mistake = Program { app: App::NeverStarts, ..Program::default() };
+    let steps = [(Step::Overload(Overload::Queues(3), 150), 50), (Step::Release(mistake, None), 0)];
+    let comparison = play(Setup { has_long_monitor: true, ..service(1) }, &steps);
+    assert!(comparison.containers().next_back().unwrap().serves());
+}
+
+#[test]
+fn a_start_that_has_turned_unhealthy_is_up_as_soon_as_it_works() {
+    let program = Program { app: App::StopsSlowly, start: 20, ..Program::default() };
+    let setup = Setup { has_short_probes: false, keeps_connections: true, program, ..service(3) };
+    play(setup, &[(Step::Fail(Fault::HoldsLock, 1), 20), (Step::Crash(2), 0)]);
+}
+
+#[test]
+fn a_mistake_that_is_scaled_to_zero_goes_back_to_a_version_that_waits_for_a_lease() {
+    let program = Program { start: 5, ports: Ports::WithHelper, lease: 10, ..Program::default() };
+    let setup = Setup {
+        probe: Probe::Readiness,
+        has_short_probes: false,
+        has_long_window: true,
+        has_autoscaler: true,
+        program,
+        ..service(1)
+    };
+    play(setup, &[(Step::Demand(0), 0), (Step::MistypeProbe, 20), (Step::Demand(1), 0)]);
+}
+
+#[test]
+fn a_slow_migration_succeeds_after_an_overload_and_a_slower_one() {
+    let release = |migration| Step::Release(Program { migration, ..Program::default() }, None);
+    for pause in [0, 20, 50, 90] {
+        let overloads = [20, 3].map(|queue| (Step::Overload(Overload::Queues(queue), 150), pause));
+        let steps = [overloads, [(release(150), pause), (release(45), 0)]].concat();
+        play(Setup { storage: Storage::Database, has_long_monitor: true, ..service(1) }, &steps);
+    }
+}

@@ -14,7 +14,7 @@ use super::{
     repairs::LONG_START,
 };
 
-/// How long new connections wait for an only replica.
+/// How long new connections wait for a single replica.
 const CONNECTION_HOLD: u64 = 30;
 /// A correct version converges if its obstacle and the start of the earlier version take no longer.
 const BRIEF_FAILURE: u64 = 15;
@@ -135,7 +135,10 @@ impl Comparison {
     fn update_delay(&self) -> u64 {
         // Without a probe, each replica that opens its port early gets requests before it can answer them. Roster takes
         // longer for an update, because it waits for each stop, and monitors the first replica.
-        if self.setup.probe == Probe::None && self.programs().skip(1).any(|program| program.ports == Ports::AtOnce) {
+        // The same holds for a mistaken version that never listens, once a later apply has ended its own update.
+        let has_early_port = self.programs().skip(1).any(|program| program.ports == Ports::AtOnce);
+        let has_closed_port = self.containers().any(|run| run.app == App::NeverListens && run.answered_at.is_some());
+        if self.setup.probe == Probe::None && (has_early_port || has_closed_port) {
             return self.update_time();
         }
         // An update that has failed is retried after the start of a service that it may need.

@@ -35,8 +35,9 @@ impl Comparison {
         // Exception 1: replicas with separate written data take turns.
         if self.setup.has_volume() {
             let stop = self.containers().map(|run| run.process.stop_time()).max().unwrap_or(0);
-            // A turn is as long as the replica's last start, which may have waited for a dependency.
-            let restarted = self.containers().filter(|run| run.unhealthy_at.is_some());
+            // A turn is as long as the replica's new start, or its last one, which may have waited for a dependency.
+            let replicas = self.roster.hosts.replicas(&self.web);
+            let restarted = replicas.values().flat_map(|runs| runs.iter().skip_while(|run| run.unhealthy_at.is_none()));
             let last_start = restarted.filter_map(|run| run.answered_at).fold(start, u64::max);
             delay += u64::from(self.setup.replicas - 1) * (stop + last_start);
         }
