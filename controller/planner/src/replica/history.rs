@@ -125,7 +125,13 @@ pub(super) fn uptime(task: &Task, clock: &Clock) -> Option<Duration> {
 /// Whether the task has come up, and has been or was up for the period. A task keeps its predecessor until it is up.
 pub(super) fn has_lasted(task: &Task, period: Duration, clock: &Clock) -> bool {
     let has_failed_to_start = matches!(task.status.health, Health::Starting | Health::Unhealthy);
-    task.predecessor.is_none() && !has_failed_to_start && uptime(task, clock) >= Some(period)
+    task.predecessor.is_none() && !has_failed_to_start && confirmed_uptime(task, clock) >= Some(period)
+}
+
+/// Like [`uptime`], without the time since the task's node was lost, in which nobody knows whether it has run.
+pub(super) fn confirmed_uptime(task: &Task, clock: &Clock) -> Option<Duration> {
+    let uptime = uptime(task, clock);
+    clock.uptime_before_loss(task).map_or(uptime, |limit| uptime.min(Some(limit)))
 }
 
 /// If the task is part of a crash loop, how long it must be up to end that: twice as long as the crashed tasks were.

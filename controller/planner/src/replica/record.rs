@@ -59,10 +59,7 @@ pub(crate) enum Success {
 impl Success {
     fn new(service: &Service, task: &Task, condition: ReplicaCondition, clock: &Clock) -> Self {
         let status = &task.status;
-        let mut uptime = history::uptime(task, clock);
-        if let Some(limit) = clock.uptime_before_loss(task) {
-            uptime = uptime.min(Some(limit));
-        }
+        let uptime = history::confirmed_uptime(task, clock);
         // A task keeps its predecessor until it comes up.
         let has_taken_over = task.predecessor.is_none();
         let was_stopped_while_up = has_taken_over

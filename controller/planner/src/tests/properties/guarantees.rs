@@ -747,3 +747,14 @@ fn the_guarantees_hold_when_a_rollback_needs_a_second_pass() {
     ];
     play_with(vec!["shard", "db"], &steps);
 }
+
+#[test]
+fn time_on_a_lost_node_does_not_make_a_spec_stable() {
+    let apply = |app, policy| Action::Apply { service: "exporter", app, policy };
+    play(&[
+        (apply(App::HealthyOnce, Policy::StartFirst), 0),
+        (Action::Node("a", NodeAction::PowerOff), 0),
+        (apply(App::ExitsLate, Policy::Default), 20),
+        (apply(App::HealthyOnce, Policy::OnFailure(FailureAction::Pause)), 20),
+    ]);
+}
