@@ -146,7 +146,12 @@ impl Comparison {
             Step::Release(_, Some(peer)) => peer.program.start,
             _ => 0,
         };
-        self.steps.iter().map(peer_start).max().unwrap_or(0)
+        let peer_start = self.steps.iter().map(peer_start).max().unwrap_or(0);
+        // The plain orchestrator's update may replace a faulty replica before any probe has noticed the fault. Roster's
+        // first monitors another replica.
+        let mut since_fault = self.steps.iter().skip_while(|(step, _)| !matches!(step, Step::Fail(..)));
+        let is_cured_by_update = since_fault.any(|(step, _)| matches!(step, Step::Release(..)));
+        peer_start + if is_cured_by_update { self.roster.file["web"].update.monitor.as_secs() } else { 0 }
     }
 
     /// How long it takes to stop, start and monitor one replica after the other. A start that waits for a lease may
