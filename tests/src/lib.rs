@@ -22,7 +22,6 @@ pub mod lab;
 pub mod leftovers;
 pub mod names;
 pub mod netns;
-pub mod page;
 pub mod processes;
 pub mod rng;
 pub mod slow_registry;

@@ -5,7 +5,7 @@ use std::{
     process::{Child, ChildStdout, Command, Stdio},
 };
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::{cluster::repository, netns::Netns};
 
@@ -57,21 +57,48 @@ impl<'a> Session<'a> {
     pub fn login(netns: &'a Netns, url: &str) -> Result<Self, String> {
         let (origin, token) = url.split_once("/#token=").ok_or_else(|| format!("{url} has no token"))?;
         let mut session = Self { netns, origin: origin.to_owned(), token: token.to_owned() };
-        session.token = session.request("POST", "/login")?;
+        session.token = session.request("/login", Some(&Value::Null))?;
         Ok(session)
     }
 
     pub fn get(&self, path: &str) -> Result<Value, String> {
-        serde_json::from_str(&self.request("GET", path)?).map_err(|error| format!("{path}: {error}"))
+        self.request_json(path, None)
     }
 
-    fn request(&self, method: &str, path: &str) -> Result<String, String> {
+    pub fn plan(&self, action: &Value) -> Result<Value, String> {
+        self.request_json("/api/plan", Some(action))
+    }
+
+    /// Runs an action, as when a user confirms its plan.
+    pub fn confirm(&self, action: &Value, plan: &Value) -> Result<Value, String> {
+        self.request_json("/api/run", Some(&json!({"action": action, "base": plan["base"]})))
+    }
+
+    fn request_json(&self, path: &str, body: Option<&Value>) -> Result<Value, String> {
+        serde_json::from_str(&self.request(path, body)?).map_err(|error| format!("{path}: {error}"))
+    }
+
+    /// A request with a body is a POST.
+    fn request(&self, path: &str, body: Option<&Value>) -> Result<String, String> {
         let Self { netns, origin, token } = self;
         let mut curl = netns.command("curl");
-        curl.args(["-fsS", "--noproxy", "*", "-X", method, &format!("{origin}{path}")]);
+        curl.args(["-fsS", "--noproxy", "*", &format!("{origin}{path}")]);
         curl.args(["-H", &format!("Origin: {origin}"), "-H", &format!("Authorization: Bearer {token}")]);
+        if let Some(body) = body {
+            curl.args(["--json", &body.to_string()]);
+        }
         crate::processes::run(&mut curl)
     }
+}
+
+/// Plans and confirms an action on a page of its own, and returns the plan. `rctl` has no subcommand yet.
+pub fn act(rctl: &mut Command, action: &Value) -> Value {
+    let mut server = Server::start(rctl.args(["ui", "--no-open", "--write"]));
+    let (url, netns) = (server.line(), Netns::of(server.pid()).expect("rctl is running"));
+    let session = Session::login(&netns, &url).expect("the address is new");
+    let plan = session.plan(action).expect("the action has a plan");
+    session.confirm(action, &plan).expect("the action runs");
+    plan
 }
 
 /// Runs a script of `ctl/ui/tests`, and answers its requests. Returns whether it succeeded.

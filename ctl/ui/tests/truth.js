@@ -1,5 +1,5 @@
 // Checks that the page shows what is true, and runs what was confirmed. tests/tests/cluster/ui.rs starts this, with a
-// lab of two hosts.
+// lab of two hosts that share no files with `rctl ui`.
 
 import assert from "node:assert/strict";
 import { connect, createServer } from "node:net";
@@ -45,7 +45,7 @@ async function paste(text) {
 
 async function pastedFiles() {
   await openThroughTunnel(await ask("ui", "--write"));
-  await paste("name: site\nservices: {web: {image: roster-hello, volumes: ['./tests:/site:ro']}}");
+  await paste("name: site\nservices: {web: {image: roster-hello, volumes: ['./site:/site:ro']}}");
   await see(/mounts the local path .*, which needs .?rctl apply/, "dialog");
   assert.ok(await page.locator("dialog .primary").isDisabled());
   await page.keyboard.press("Escape");

@@ -71,6 +71,7 @@ mod stack_backups;
 mod stops;
 mod troubleshooting;
 mod ui;
+mod ui_commands;
 mod updates;
 mod upkeep;
 mod users;

@@ -8,7 +8,7 @@ use roster_tests::{
     cluster::{Cluster, signal},
     drive::{Rctl, is_running, pid},
     lab::cluster::TestCluster,
-    page, wait,
+    ui, wait,
 };
 use serde_json::{Value, json};
 
@@ -187,7 +187,7 @@ fn fifty_services_on_three_hosts_come_up_in_their_order() {
 }
 
 fn stop_from_the_page(cluster: &Cluster, stack: &str) {
-    page::act(&mut cluster.rctl_command(&[]), &json!({"kind": "stop", "target": {"stack": stack}}));
+    ui::act(&mut cluster.rctl_command(&[]), &json!({"kind": "stop", "target": {"stack": stack}}));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use roster_tests::{
     drive::{Output, Rctl, is_running},
     heartbeat,
     lab::cluster::{TestCluster, programs},
-    page, wait,
+    ui, wait,
 };
 use serde_json::json;
 use tempfile::TempDir;
@@ -115,7 +115,7 @@ fn only_a_written_directory_keeps_its_replicas_on_a_failed_or_drained_node() {
     assert_eq!(project.ok("exec web.2 cat /conf/file").stdout, "sent");
     project.ok("node activate h3");
     project.until_as_sent(&["conf"]);
-    let plan = page::act(&mut project.cluster.rctl_command(&[]), &json!({"kind": "drain", "node": "h2"}));
+    let plan = ui::act(&mut project.cluster.rctl_command(&[]), &json!({"kind": "drain", "node": "h2"}));
     for (name, action) in [("shop/web", "replace"), ("shop/notebook", "keep")] {
         let service = plan["services"].as_array().unwrap().iter().find(|service| service["service"] == name);
         assert!(service.is_some_and(|service| service["slots"][0]["action"] == action), "{plan:#}");

@@ -7,7 +7,10 @@ use roster_tests::{
     cluster::{bin, repository},
     docker_api::prometheus,
     drive::Rctl,
-    lab::{Daemon, cluster::TestCluster},
+    lab::{
+        Daemon,
+        cluster::{TestCluster, programs},
+    },
     ui::{Server, Session, browse},
     wait,
 };
@@ -73,7 +76,11 @@ volumes: {{data: {{}}}}
 #[test]
 #[ignore = "needs root"]
 fn the_page_runs_what_was_confirmed_and_marks_old_state() {
-    let cluster = TestCluster::up(2, 1);
+    // As on a laptop, the hosts do not see the directory in which `rctl ui` runs.
+    let laptop = tempfile::tempdir().unwrap();
+    fs::create_dir(laptop.path().join("site")).unwrap();
+    fs::write(laptop.path().join("site/index.html"), "hello").unwrap();
+    let cluster = TestCluster::up_with(2, 1, &programs(), |cluster| cluster.lab.separate_files(laptop.path()).unwrap());
     let (operator, mut servers) = (cluster.lab.operator().unwrap(), Vec::new());
     let passed = browse(&operator, &["truth.js"], |words| {
         let words: Vec<&str> = words.iter().map(|word| word.as_str().unwrap()).collect();
@@ -84,6 +91,7 @@ fn the_page_runs_what_was_confirmed_and_marks_old_state() {
             "resume-controller" => cluster.signal("h1", Daemon::Controller, Signal::SIGCONT),
             _ => {
                 let mut ui = operator.command(bin("rctl"));
+                ui.current_dir(laptop.path());
                 servers.push(Server::start(ui.envs(cluster.lab.environment()).args(&words).arg("--no-open")));
                 return json!(servers.last_mut().unwrap().line());
             }

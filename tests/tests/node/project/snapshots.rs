@@ -1,6 +1,6 @@
 //! Every way to add a revision protects the data of the one before.
 
-use roster_tests::{cluster::Cluster, drive::Rctl, page};
+use roster_tests::{cluster::Cluster, drive::Rctl, ui};
 use serde_json::json;
 
 use super::{IDLE, Project};
@@ -28,7 +28,7 @@ fn each_kind_of_apply_leaves_a_snapshot_for_a_rollback() {
         ("apply", &|| drop(project.ok("apply"))),
         ("rollback", &|| drop(project.ok("rollback p 2"))),
         ("run", &|| drop(project.ok("run --rm --build migrate"))),
-        ("page", &|| _ = page::act(&mut cluster.rctl_command(&[]), &from_page)),
+        ("page", &|| _ = ui::act(&mut cluster.rctl_command(&[]), &from_page)),
     ];
     let write = |text: &str| cluster.ok(&["run", "--rm", "p/db", "sh", "-c", &format!("printf {text} > /data/row")]);
     for (name, change) in changes {
