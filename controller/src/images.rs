@@ -1,5 +1,9 @@
 //! Image operations. Each call runs on the named nodes, or on all Ready nodes if none is named. The exception is images
 //! that users load or build, which a few nodes store for the whole cluster ([`share`]).
+//!
+//! The controller stores no image. It sends requests to the agents through the `Broker`, and relays archives to them.
+//! A node's *kind* is its CPU architecture, and an image's *variant* is its build for one architecture. Nodes of
+//! different kinds have different variants under the same name.
 
 pub(crate) mod architectures;
 pub(crate) mod builds;
@@ -79,6 +83,9 @@ pub(crate) fn nodes(state: &ClusterState, names: &[String]) -> Result<Vec<NodeId
 
 /// Pulls on one node per architecture first, so that the others get the image from it. Skips the
 /// architectures that the image is not for, unless that leaves none.
+///
+/// For example, with the amd64 nodes A and B and the arm64 node C, an image for amd64 only is pulled from the registry
+/// by A. B is then asked for the image ID and the digest that A got, and C is skipped.
 pub(crate) async fn pull(
     state: &ClusterState,
     broker: &Arc<Broker>,
@@ -87,6 +94,7 @@ pub(crate) async fn pull(
     credentials: Option<wire::RegistryLogin>,
 ) -> Result<Images, Status> {
     checked(&reference)?;
+    // `image` and `digest` are what the first node of the architecture got. They are empty for that node itself.
     let pull = |node, image: &str, digest: &str| {
         let (reference, credentials) = (reference.clone(), credentials.clone());
         ask(
@@ -100,6 +108,7 @@ pub(crate) async fn pull(
             }),
         )
     };
+    // The nodes, grouped by architecture.
     let mut alike: BTreeMap<String, Vec<&NodeId>> = BTreeMap::new();
     for node in nodes {
         alike.entry(share::kind(state, node.as_str())).or_default().push(node);
@@ -115,7 +124,7 @@ pub(crate) async fn pull(
     for nodes in alike.into_values() {
         let Some((first, others)) = nodes.split_first() else { continue };
         let pulled = pull(*first, "", "").await;
-        // The registry would give every node the same response.
+        // The registry has refused the first node. It would refuse the others too, so they are not asked.
         if let Err(
             refusal @ (NodeRequestError::RegistryBusy { .. }
             | NodeRequestError::Failed { kind: Kind::NotFound | Kind::Precondition, .. }),
@@ -147,6 +156,11 @@ pub(crate) fn partial_failure(errors: Vec<NodeRequestError>, done: &str, nodes: 
 }
 
 /// Loads an image archive that the caller uploads.
+///
+/// The first message selects the nodes that receive the archive: the named nodes, all Ready nodes or, with `on_demand`,
+/// a few of each architecture. In the last case, the caller may name `holders` instead: nodes that have the layers that
+/// it left out of the archive. After the load, `Sharing` updates the image's names on the other nodes, and makes any
+/// further copies that are needed.
 pub(crate) async fn load(
     cluster: &Cluster,
     broker: &Arc<Broker>,
@@ -167,7 +181,9 @@ pub(crate) async fn load(
     if header.import.is_some() {
         nodes = import::importers(state, nodes)?;
     }
-    // Nodes that are Down count too: their variant must not take its name from the others' variant.
+    // `meant` has the architectures that the archive may be for. A node skips an image that it cannot run and that one
+    // of these can, so that the image does not replace its own variant of that name. The architectures of Down nodes
+    // count too, because otherwise the Ready nodes would load an image that is meant for those.
     let meant: BTreeSet<String> = match reach {
         Reach::Named => nodes.iter().map(|node| share::kind(state, node.as_str())).collect(),
         Reach::OnDemand | Reach::Everyone => architectures::of_nodes(state).into_iter().cloned().collect(),
@@ -176,6 +192,7 @@ pub(crate) async fn load(
     let load =
         wire::ImageLoad { base: String::new(), import: header.import, node_architectures: Vec::from_iter(meant) };
     let (images, errors) = reported(relay(broker, &nodes, &load, data(archive)).await?);
+    // The nodes that were sent the archive but loaded no image, because they failed or skipped all its images.
     let refused: Vec<NodeId> = nodes.into_iter().filter(|node| !share::has(&images, node)).collect();
     if !errors.is_empty() {
         // The load may have failed for lack of space.
@@ -187,7 +204,8 @@ pub(crate) async fn load(
              `rctl node ls -o wide` shows the nodes' architectures",
         ));
     }
-    // If the user did not choose the nodes, other nodes can replace those that failed.
+    // An error fails the call, unless the load is on demand and some node has the image. Then `Sharing` can copy it to
+    // other nodes in place of those that failed.
     if !errors.is_empty() && (reach != Reach::OnDemand || images.is_empty()) {
         return Err(AskErrors(errors).into());
     }
@@ -195,7 +213,7 @@ pub(crate) async fn load(
     let mut shared = Sharing { cluster, state, broker, reach, base: "", refused }.all(images).await;
     let holders = state.nodes.keys().filter(|node| share::has(&shared.images, node));
     tokio::spawn(gc::collect_garbage(cluster.read(), broker.clone(), holders.cloned().collect()));
-    // The nodes that had the image already report its earlier names too.
+    // A node that already had the image reports its earlier names too. The caller gets only the names from this load.
     shared.images.iter_mut().for_each(|image| image.names.retain(|name| loaded.contains(name)));
     shared.problems.extend(errors.iter().map(ToString::to_string));
     Ok(shared)
@@ -220,6 +238,8 @@ fn data(archive: Streaming<wire::LoadImageRequest>) -> impl Stream<Item = Result
 }
 
 /// Forwards an archive to the nodes as it arrives, at the speed of the slowest node. Only a few chunks are buffered.
+///
+/// The result is an error only if `archive` fails. A node's failure is its entry in the answers.
 pub(crate) async fn relay(
     broker: &Arc<Broker>,
     nodes: &[NodeId],
@@ -272,8 +292,9 @@ pub(crate) fn in_use(state: &ClusterState) -> Result<BTreeSet<String>, Status> {
     Ok(in_use)
 }
 
-/// Copies an image from one node to others, without the layers of `base`. A node that lacks them fails. It is not told
-/// the base's name, because it would ask a registry for a tag whose layers it may have.
+/// Copies an image from one node to others, without the layers of the image `base`. The load fails on a receiver that
+/// lacks those layers. Receivers are not told the base's name: one that has the layers, but not under that name, would
+/// ask a registry for it needlessly.
 pub(crate) async fn copy(
     broker: &Arc<Broker>,
     from: &NodeId,
@@ -296,6 +317,7 @@ pub(crate) async fn copy(
     relay(broker, to, &wire::ImageLoad::default(), stream::once(ready(Ok(first))).chain(pieces)).await
 }
 
+/// The first chunk of the archive that `node` sends. An empty archive is an error.
 pub(crate) async fn first(
     node: &NodeId,
     archive: &mut (impl Stream<Item = Result<Bytes, Status>> + Unpin),
@@ -308,6 +330,7 @@ fn unexpected_response(archive: &Answer) -> Status {
     Status::internal(format!("node {} sent a response that is not an archive", archive.node()))
 }
 
+/// Sends a request to one node, and returns the images in its response.
 async fn ask(broker: &Arc<Broker>, node: &NodeId, request: Request) -> Result<Images, NodeRequestError> {
     broker.request(node, request).await?.images().await
 }
@@ -318,6 +341,7 @@ fn whole(answers: Answers) -> Result<Images, Status> {
     if errors.is_empty() { Ok(images) } else { Err(AskErrors(errors).into()) }
 }
 
+/// Splits the nodes' responses into the images of those that succeeded and the errors of the others.
 pub(crate) fn reported(answers: Answers) -> (Images, Vec<NodeRequestError>) {
     let (mut images, mut errors) = (Vec::new(), Vec::new());
     for answer in answers {
@@ -329,6 +353,7 @@ pub(crate) fn reported(answers: Answers) -> (Images, Vec<NodeRequestError>) {
     (images, errors)
 }
 
+/// Rejects an invalid image reference.
 fn checked(reference: &str) -> Result<(), Status> {
     image_reference_allowed(reference)
         .map_err(|problem| Status::invalid_argument(format!("field reference: {problem}")))

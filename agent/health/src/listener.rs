@@ -2,6 +2,21 @@
 //! did or, on a first start without a probe, on one of its ports.
 //!
 //! The agent reads the container's sockets instead of connecting, which some servers would log or count as an error.
+//!
+//! Terms:
+//! - The *predecessor* is the last task that was up in the replica's place.
+//! - The *declared* ports are the container ports that the service publishes or exposes, or names in a route.
+//! - The *image ports* are those of the image's `EXPOSE`.
+//! - The *route port* is the port to which an `x-route` without `port` leads. It is detected from the sockets.
+//! - The *allowance* extends the timeout for a program that may be starting slowly: see `StartAllowance`.
+//! - A container's *age* is the time since its start. The wait begins later, when its probes have passed.
+//!
+//! For example, an update replaces a container that listened on its declared port 80. The timeout is 30 s, and the
+//! service has no writable data. The new container is `Waiting`, and becomes `Listening` when it opens port 80. If it
+//! opens no port, it may still be starting, and is `Failed` only after 300 s. If it opens port 3000 instead, after
+//! 46 s, it is `Failed` 30 s later. Outside an update, a missing port makes it `Overdue`, which counts as up.
+//!
+//! The sockets are read for some time after the container is up, to record the ports that its replacement must open.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -15,7 +30,7 @@ use roster_model::{
 
 use super::allowance::{FIRST_EPHEMERAL_PORT, StartAllowance};
 
-/// Most programs listen within this time. Their start then takes one report instead of two.
+/// How long a wait is not reported. Most programs listen within this time, so their start takes one report, not two.
 pub const REPORT_DELAY: Duration = Duration::from_millis(100);
 /// A port that a running program opens later than this, such as a debugger's, is not expected of its replacement.
 const OBSERVATION_TIME: Duration = Duration::from_secs(300);
@@ -30,11 +45,13 @@ pub enum ListenerState {
     /// The wait has only just begun, and has not been reported yet.
     #[default]
     Unreported,
+    /// The container lacks some awaited ports, and the timeout has not passed.
     Waiting,
     /// The timeout has passed. The replica fails its update, but is up as soon as it listens.
     Failed,
     /// The timeout has passed, and the replica counts as up, with a warning.
     Overdue,
+    /// The container has opened the awaited ports. It stays in this state even if it closes them.
     Listening,
 }
 
@@ -44,7 +61,7 @@ pub struct Observation {
     pub state: ListenerState,
     /// Tells users which ports are missing.
     pub cause: Option<Cause>,
-    /// Set once the replica is up.
+    /// The ports that are reported to the leader. Set once the replica is up.
     pub listeners: Option<Listeners>,
     /// The sockets need not be read again.
     pub is_final: bool,
@@ -68,25 +85,30 @@ enum RequiredPorts {
 /// The wait for one container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wait {
+    /// The ports that the wait is for. Their absence fails an update only if `Wait::is_required` is true.
     required: RequiredPorts,
+    /// How long the wait lasts, unless `allowance` extends it.
     timeout: Duration,
     /// Where the container's predecessor listened, according to the assignment.
     predecessor: Option<AwaitedListeners>,
     /// The container's published and exposed ports.
     declared: BTreeSet<ExposedPort>,
-    /// Its published ports, or else its exposed ones. The service is reported as unreachable until one is open.
+    /// The container's published ports, or else its exposed ones. The service is reported as unreachable until one is
+    /// open.
     client_ports: BTreeSet<ExposedPort>,
-    /// The other ports of the image's `EXPOSE`.
+    /// The ports of the image's `EXPOSE` that are not in `declared`.
     image_ports: BTreeSet<ExposedPort>,
     /// The ports of `EXPOSE` that the predecessor opened. They are waited for, but their absence fails nothing.
     optional: BTreeSet<ExposedPort>,
+    /// A route of the service names no port, so the container's undeclared TCP ports are reported too.
     detects_route_port: bool,
-    /// Set for an update that is expected to listen.
+    /// Extends `timeout`. Set only for a container of an update that is expected to listen.
     allowance: Option<StartAllowance>,
+    /// The container may be a job that runs to completion, unless a listening socket shows that it is a server.
     may_be_job: bool,
     /// The agent has observed the container since its start.
     has_observed_start: bool,
-    /// When the wait began, which is after the container's probes have passed.
+    /// The container's age when the wait began, which is after its probes have passed.
     began_at: Duration,
 }
 
@@ -97,9 +119,10 @@ impl ListenerState {
 }
 
 impl RequiredPorts {
-    /// `first_ports`: see [`Wait::new`].
+    /// Chooses the ports to wait for. `first_ports`: see [`Wait::new`].
     fn new(assignment: &Assignment, first_ports: Option<BTreeSet<u16>>, has_observed_start: bool) -> Self {
-        // An adopted container has been serving, and continues to.
+        // A container that an earlier agent started may already be serving. It stays up without a wait, unless its
+        // update requires ports.
         if !has_observed_start && !is_required(assignment) {
             return Self::Nothing;
         }
@@ -142,7 +165,8 @@ impl Wait {
         Self::new(assignment, &BTreeSet::new(), allowance, None, false, age)
     }
 
-    /// `first_ports`: see [`expected_ports`]. They are `None` if the container has a probe.
+    /// `first_ports` are the ports of which a container without a predecessor must open one: see [`expected_ports`].
+    /// They are `None` if the container has a probe, or if an earlier agent has started it.
     fn new(
         assignment: &Assignment,
         image_ports: &BTreeSet<u16>,
@@ -175,6 +199,7 @@ impl Wait {
         }
     }
 
+    /// Whether the assignment now awaits other listeners than this wait does, as when the Compose file drops a port.
     pub fn is_outdated(&self, assignment: &Assignment) -> bool {
         self.predecessor != assignment.awaited_listeners
     }
@@ -195,6 +220,7 @@ impl Wait {
         true
     }
 
+    /// Whether UDP sockets must be read too. Only declared UDP ports count as listeners.
     pub fn needs_udp(&self) -> bool {
         self.declared.iter().any(is_udp)
     }
@@ -205,7 +231,9 @@ impl Wait {
         !sockets.is_empty() || is_waiting && self.allowance.is_some()
     }
 
-    /// The time until the sockets are read again.
+    /// The time until the sockets are read again. It grows during the wait, so that a fast start is noticed at once and
+    /// a slow one needs few reads. For a `Waiting` container it is a tenth of the time waited, between 1 ms and 100 ms.
+    /// After 30 s it grows again, and reaches 1 s after 300 s.
     pub fn pause(&self, current: &Observation, age: Duration) -> Duration {
         let waited = age.saturating_sub(self.began_at);
         match current.state {
@@ -230,6 +258,8 @@ impl Wait {
         let listeners = self.classify_sockets(sockets, bound);
         let is_met = self.has_required_ports(&listeners, sockets);
         let waited = age.saturating_sub(self.began_at);
+        // A program that has opened its ports, but not the awaited ones, is no longer starting. Its timeout counts from
+        // the moment at which it opened them.
         let has_opened_ports = self.allowance.as_ref().is_some_and(|allowance| !allowance.lacks_ports(bound));
         let other_ports_since = has_opened_ports.then(|| current.other_ports_since.unwrap_or(waited));
         let limit = match &self.allowance {
@@ -253,7 +283,8 @@ impl Wait {
         if !state.is_up() {
             let has_a_usual_port =
                 self.predecessor.as_ref().is_some_and(|predecessor| !predecessor.ports.is_disjoint(sockets));
-            // Half the timeout is longer than the predecessor took. Until then, clients are better off waiting.
+            // The container has some ports of its predecessor, and lacks others. That is reported only after half the
+            // timeout, which is longer than the predecessor took to listen. Until then, clients are better off waiting.
             let has_some_ports = has_a_usual_port && waited >= self.timeout / 2;
             return Observation { state, cause, has_some_ports, other_ports_since, ..Observation::default() };
         }
@@ -304,13 +335,16 @@ impl Wait {
         if self.has_declared_ports(Some(listeners)) {
             return waited >= MIN_OBSERVATION_TIME;
         }
-        // The leader needs to learn of these sockets, however late they come.
+        // Two sockets are awaited without a time limit, because the leader needs to learn of them: the first client
+        // port, and the first socket of a container that may be a job or whose route port must be detected.
         let lacks_client_port = !self.client_ports.is_empty() && self.client_ports.is_disjoint(&listeners.ports);
         let lacks_first_socket = !listeners.any && (self.may_be_job || self.detects_route_port);
         !lacks_client_port && !lacks_first_socket && waited >= OBSERVATION_TIME
     }
 
-    /// The listeners to report. Sockets that have closed stay in it, because a program closes them before it exits.
+    /// The listeners to report. If the container has closed all its sockets, the previous report stays, because a
+    /// program closes them before it exits. `start_time` becomes `age` whenever the declared or image ports on which it
+    /// listens change.
     fn merge_listeners(&self, previous: Option<&Listeners>, mut latest: Listeners, age: Duration) -> Listeners {
         latest.bound_ports.extend(previous.iter().flat_map(|previous| &previous.bound_ports));
         latest.bound_ports = latest.bound_ports.into_iter().take(MAX_REPORTED_PORTS).collect_set();
@@ -333,10 +367,13 @@ impl Wait {
         has_all && !may_open_route_port
     }
 
+    /// Whether missing ports make the container `Failed` after the timeout, rather than `Overdue`.
     fn is_required(&self) -> bool {
         self.predecessor.as_ref().is_some_and(|predecessor| predecessor.is_required)
     }
 
+    /// The message that tells users which ports are missing. `is_met`: the container has the required ports, so only
+    /// optional ones can be missing. `limit` is the timeout, including its extension by the allowance.
     fn cause(
         &self,
         state: ListenerState,
@@ -377,7 +414,8 @@ fn declared_ports(assignment: &Assignment) -> BTreeSet<ExposedPort> {
     assignment.ports.iter().map(PublishedPort::container_port).chain(assignment.exposed.iter().copied()).collect_set()
 }
 
-/// Adds ports in the one place where a replacement is not expected to open them too.
+/// Adds the declared TCP ports that the container has opened after `OBSERVATION_TIME`. They go into `tcp_ports`, not
+/// `ports`, so that the leader knows that they are open, but does not expect them of a replacement.
 fn with_late_ports(previous: &Listeners, latest: &Listeners) -> Listeners {
     let late_ports = &latest.ports - &previous.ports;
     let mut listeners = previous.clone();
@@ -422,7 +460,8 @@ pub(crate) fn expected_ports(assignment: &Assignment, image_ports: &BTreeSet<u16
     }
 }
 
-/// Whether only a listening socket tells the replica from work that runs to completion, which must not be rebalanced.
+/// Whether the replica may be a job that runs to completion, because its file asks for restarts only on failure. A job
+/// must not be rebalanced, and only a listening socket shows that such a replica is a server instead.
 pub(crate) fn may_be_job(assignment: &Assignment) -> bool {
     let policy = assignment.restart_policy.as_ref();
     policy.is_some_and(|policy| policy.condition == RestartCondition::OnFailure && !policy.is_omitted)

@@ -2,17 +2,20 @@
 //!
 //! The order matters. The parent-death signal is set first. Everything that needs the host's files is opened before the
 //! root changes. All file descriptors are closed before entering the user-supplied working directory, so that
-//! `/proc/self/fd/N` cannot escape the container. Identity and privileges come last, followed by the seccomp filter. In
-//! the diagram, "maker" is the parent and "bridge" the intermediate process.
+//! `/proc/self/fd/N` cannot escape the container. Identity and privileges come last, followed by the seccomp filter.
 //!
-//! ```text
-//! maker ─ clone3: pid and user namespace, cgroup v2; by a bridge where namespaces exist beside a user namespace
-//!   └ joins namespaces, joins the cgroup v1, makes namespaces
-//!       ├ prestart, createRuntime hooks (the maker runs them); the seccomp filter (the maker may compile it meanwhile)
-//!       ├ mounts; createContainer hooks; terminal; pivot_root
-//!       ├ waits to be started, when it is only created
-//!       └ identity, privileges, seccomp; startContainer hooks; exec
-//! ```
+//! The *init process* is the container's first process. Its *parent*, `maker` in the code, is the runtime's command or
+//! the shim. The *built-in init* is the optional program that stays process 1 and reaps zombies (`init: true`).
+//!
+//! 1. The parent creates the init process with clone3(2), in the new pid and user namespaces and in the cgroup v2. If a
+//!    container with a user namespace also joins existing namespaces or has a new time namespace, an intermediate
+//!    process enters those first, and creates the init process for the parent.
+//! 2. The init process joins the cgroups v1, and joins or creates the remaining namespaces.
+//! 3. It waits while the parent runs the `prestart` and `createRuntime` hooks. Then it compiles the seccomp filter, or
+//!    receives it from the parent.
+//! 4. It sets up the mounts, runs the `createContainer` hooks, creates the terminal, and changes the root.
+//! 5. If the container is only created, as by the OCI `create` command, it waits to be started.
+//! 6. It sets its identity, privileges and seccomp filter, runs the `startContainer` hooks, and executes the program.
 
 use std::{
     borrow::Cow,
@@ -64,6 +67,7 @@ pub enum Stdio {
 }
 
 impl Stdio {
+    /// Makes the given streams file descriptors 0, 1 and 2 of this process.
     pub(crate) fn place(self) -> io::Result<()> {
         match self {
             Stdio::Inherited => Ok(()),
@@ -81,9 +85,11 @@ impl Stdio {
 pub struct InitArgs<'a> {
     pub id: &'a str,
     pub bundle: &'a Path,
-    /// See [`Sources::mapped`]. If `None`, the process opens them itself, which is impossible in a user namespace.
+    /// For each mount of the spec, its source if only the host can open it: see [`Sources::mapped`]. If `None`, the
+    /// init process opens those sources itself, which is impossible in a user namespace.
     pub mapped: Option<Vec<Option<OwnedFd>>>,
-    /// The sysctls that the intermediate process ([`crate::intermediate`]) validated, if any: init can no longer do that.
+    /// The sysctls, if the intermediate process ([`crate::intermediate`]) has validated them. Validation compares with
+    /// the parent's namespaces, which an init process that was cloned by the intermediate process has already left.
     pub sysctls: Option<Vec<Setting>>,
     /// Handles for joining the container's cgroups.
     pub cgroup_handles: JoinHandles,
@@ -91,6 +97,7 @@ pub struct InitArgs<'a> {
     pub stdio: Stdio,
     /// The channel to the parent.
     pub channel: Channel,
+    /// The process gets SIGKILL when its parent dies.
     pub dies_with_maker: bool,
     /// If the container is only created: the socket on which it waits to be started.
     pub start: Option<Listener>,
@@ -100,11 +107,14 @@ pub struct InitArgs<'a> {
     pub preserved: u32,
     /// How many of these, counted from the first, are systemd socket-activation sockets.
     pub sockets: u32,
+    /// The root is changed with a move mount instead of pivot_root(2), which fails if the host runs from an initramfs.
     pub no_pivot: bool,
+    /// The process keeps its parent's session keyring instead of creating its own.
     pub keep_keyring: bool,
-    /// The parent compiles the seccomp profile in parallel and sends the filter. It must have read the spec for that.
+    /// The parent compiles the seccomp profile in parallel and sends the filter. If this is false, the init process
+    /// compiles it, as it must if the parent has not read the spec.
     pub hears_filter: bool,
-    /// The host's programs, to mount next to the container's root.
+    /// For debugging a container: the host's programs, to mount next to the container's root.
     pub toolbox: Option<Toolbox>,
 }
 
@@ -137,6 +147,7 @@ fn run_init(birth: &mut InitArgs<'_>, spec: &Spec) -> Result<Infallible, StartEr
     if let Some(toolbox) = birth.toolbox.take() {
         toolbox.enter()?;
     }
+    // `first` is the lowest file descriptor that the program does not inherit.
     let first = preserve_fds_until(birth.preserved)?;
     // A container may be created without a process, but not started.
     let program = process.map(|process| Program::of(process, confinement)).transpose()?;
@@ -146,7 +157,8 @@ fn run_init(birth: &mut InitArgs<'_>, spec: &Spec) -> Result<Infallible, StartEr
     let mut ended = birth.ended.take().filter(|_| has_init);
     let mut start = birth.start.take();
     drop(terminal);
-    // Before the wait, which may be long: do not hold on to a lock or a pipe that the caller had open.
+    // The other file descriptors are closed before the wait for the start, which may be long. Otherwise this process
+    // would hold any lock or pipe that it has inherited from the caller until then.
     birth.channel.close_other_fds(first, ended.as_mut().into_iter().chain(start.as_mut().map(Listener::descriptor)))?;
     if let Some(listener) = start {
         signal::exit_on_termination_signals().step(|| "install signal handlers".to_owned())?;
@@ -164,19 +176,21 @@ fn run_init(birth: &mut InitArgs<'_>, spec: &Spec) -> Result<Infallible, StartEr
     }
 }
 
-/// Does all steps up to the point after which the host's root is needed only for mounting.
+/// Enters the namespaces and cgroups, and sets the host name, the sysctls and the OOM score. Afterwards the host's root
+/// is needed only for mounting. Returns the settings that are applied later, such as the seccomp filter.
 fn enter_namespaces(birth: &mut InitArgs<'_>, spec: &Spec) -> Result<Confinement, StartError> {
     let namespaces = Namespaces::of(spec)?;
-    // Validated against the parent's namespaces, so before entering any.
+    // The sysctls are validated against the parent's namespaces, so this must happen before entering any other.
     let settings = birth.sysctls.take().map_or_else(|| sysctl::settings(spec), Ok)?;
     if namespaces.is_new(LinuxNamespaceType::User) {
-        // The parent writes the id mappings meanwhile.
+        // Waits until the parent has written the uid and gid mappings of the new user namespace.
         birth.channel.ask(&InitMessage::Namespaces)?;
     }
     let cgroup_handles = std::mem::take(&mut birth.cgroup_handles);
     namespaces.enter(cgroup_handles, spec)?;
     scheduling::reset_cpu_affinity()?;
     if has_parent_hooks(spec) {
+        // Waits until the parent has run its hooks.
         birth.channel.ask(&InitMessage::Namespaces)?;
     }
     if let Some(name) = spec.hostname() {
@@ -253,7 +267,8 @@ fn make_root(birth: &mut InitArgs<'_>, spec: &Spec) -> Result<Option<OwnedFd>, S
     match &terminal {
         Some(terminal) => terminal::take(terminal).step(|| "take the terminal".to_owned())?,
         None => {
-            // Otherwise it would stay in the parent's process group, whose members can signal it across pid namespaces.
+            // Without a session of its own, the process would stay in the parent's process group, whose members can
+            // signal it across pid namespaces.
             nix::unistd::setsid().step(|| "create a session".to_owned())?;
             let stdio = std::mem::replace(&mut birth.stdio, Stdio::Inherited);
             stdio.place().step(|| "connect standard input and output".to_owned())?;
@@ -280,6 +295,7 @@ fn state_of(spec: &Spec, birth: &InitArgs<'_>, status: ContainerState) -> State 
     state(spec, birth.id, birth.bundle, status, std::process::id())
 }
 
+/// The spec's hooks for one OCI lifecycle stage, such as `createRuntime`. Empty for an unknown stage.
 pub fn stage_of<'a>(spec: &'a Spec, stage: &str) -> &'a [Hook] {
     let Some(hooks) = spec.hooks() else { return &[] };
     let all = match stage {

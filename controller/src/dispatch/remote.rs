@@ -4,6 +4,14 @@
 //! The cluster-wide view is computed once per state and shared by all sessions. Updating it, and diffing it for a node,
 //! costs time proportional to the change, not to the number of replicas: unchanged parts of the maps share memory and
 //! are skipped.
+//!
+//! A node also learns when the other nodes have stopped routing to one of its own replicas, so that it can stop that
+//! replica without losing connections. Such a replica is *leaving* while some node may still route to it, and
+//! *forgotten* once none does. For example, state version 42 tells `web.1` on node A to stop:
+//!
+//! 1. `web.1` becomes `Hidden` for the nodes that route to it. A's session records it as leaving since version 42.
+//! 2. When the routing of every connected node has reached version 42, A gets `web.1` in `RemoteDiff::forgotten`.
+//! 3. When `web.1` has exited, A gets it in `RemoteDiff::remembered`, which removes it from A's forgotten replicas.
 
 mod batching;
 mod http;
@@ -49,12 +57,15 @@ struct Overview {
     replicas: OrdMap<TaskId, Arc<RemoteReplica>>,
     /// The tasks from which `replicas` was derived.
     tasks: OrdMap<TaskId, Arc<Task>>,
+    /// The nodes that are Ready.
     ready: Arc<BTreeSet<NodeId>>,
+    /// The nodes that have reported a shutdown.
     shut_down: Arc<BTreeSet<NodeId>>,
     /// Services with session affinity: a client is always routed to the same replica.
     affine: Arc<BTreeSet<ServiceId>>,
     /// The `public_ports` of all services.
     public_ports: Arc<BTreeSet<(ServiceId, ExposedPort)>>,
+    /// The replacements of tasks during which a node would have no replica to send connections to.
     interruptions: Arc<Interruptions>,
     http: Arc<HttpRouting>,
 }
@@ -64,6 +75,7 @@ struct Overview {
 pub(crate) struct Overviews(Mutex<Overview>);
 
 impl Overviews {
+    /// The overview of `state`, or of a later state if another session has already seen one.
     fn of(&self, state: &ClusterState) -> Overview {
         let mut latest = self.0.lock();
         if latest.version < state.version {
@@ -74,6 +86,7 @@ impl Overviews {
 }
 
 impl Overview {
+    /// Updates the overview to a later state.
     fn follow(&mut self, state: &ClusterState) {
         let ready: BTreeSet<NodeId> =
             state.nodes.values().filter(|node| node.state == NodeState::Ready).map(|node| node.id.clone()).collect();
@@ -88,14 +101,15 @@ impl Overview {
         if (&*self.ready, &*self.shut_down, &*self.affine, &*self.public_ports)
             != (&ready, &shut_down, &affine, &public_ports)
         {
-            // This changes which replicas are usable, and how, so recompute them all.
+            // These four sets affect the routing entries of tasks that have not changed. After `tasks` is cleared, the
+            // diff below reports every task as added, so all entries are recomputed.
             self.replicas.clear();
             self.tasks.clear();
             (self.ready, self.shut_down, self.affine) = (Arc::new(ready), Arc::new(shut_down), Arc::new(affine));
             self.public_ports = Arc::new(public_ports);
         }
         let hosts = state.nodes.values().filter_map(|node| {
-            // Hosts probe each other over IPv6.
+            // Hosts probe each other over IPv6, so a host without IPv6 cannot respond and counts as silent.
             let answers = node.description.features.iter().any(|feature| feature == Feature::Ipv6.name());
             let silent = node.state == NodeState::Down || !answers;
             let (address, key) = (node.description.tunnel?, node.description.tunnel_key);
@@ -113,6 +127,8 @@ impl Overview {
         if *self.hosts != hosts {
             self.hosts = Arc::new(hosts);
         }
+        // `changed` gets the tasks whose routing entries must be recomputed. `interrupted` gets the services in which a
+        // changed task is not up or should stop, because a replacement may have begun there.
         let (mut changed, mut interrupted) = (Vec::new(), BTreeSet::new());
         for change in self.tasks.diff(&state.tasks) {
             let (DiffItem::Add(_, task) | DiffItem::Update { new: (_, task), .. }) = change else {
@@ -126,7 +142,8 @@ impl Overview {
             changed.push(task);
         }
         let interruptions = self.interruptions.updated(state, interrupted);
-        // Whether a task keeps serving also depends on its service and on the other tasks.
+        // A service's only replica keeps serving for a while after it was told to stop. That also depends on its
+        // service and on the other tasks, so its entry is recomputed even if the task itself has not changed.
         changed
             .extend(self.interruptions.serving().chain(interruptions.serving()).filter_map(|id| state.tasks.get(id)));
         for task in changed {
@@ -149,7 +166,7 @@ impl Overview {
     }
 }
 
-/// Includes the tunnel addresses, which behind NAT are on no interface.
+/// The public subnets of all nodes. Public tunnel addresses are added, because behind NAT they are on no interface.
 fn public_subnets(state: &ClusterState) -> BTreeSet<Cidr> {
     let mut subnets = BTreeSet::new();
     for node in state.nodes.values() {
@@ -162,6 +179,9 @@ fn public_subnets(state: &ClusterState) -> BTreeSet<Cidr> {
 
 /// The routing entry of a task with an address, from its assignment to a node until it exits. So hosts have the route
 /// before the task sends its first packet, and still after it was told to stop.
+///
+/// `ready` has the nodes that are Ready. `keeps_serving` is set for a service's only replica that was told to stop, but
+/// stays in load balancing until its agent reports that it is stopping.
 fn replica(state: &ClusterState, task: &Task, ready: &BTreeSet<NodeId>, keeps_serving: bool) -> Option<RemoteReplica> {
     let node = task.node.clone()?;
     if task.addresses.is_empty() || task.status.state.is_terminal() {
@@ -172,6 +192,7 @@ fn replica(state: &ClusterState, task: &Task, ready: &BTreeSet<NodeId>, keeps_se
     let stays = (task.desired == Desired::Run || keeps_serving) && !task.paused && !task.status.paused && !is_shut_down;
     // An unhealthy task that still gets time to start keeps its own name, which its peers may need.
     let is_being_replaced = matches!(task.status.cause, Some(Cause::Unhealthy { failures: 1.., .. }));
+    // The leader may decide that an impaired task keeps its traffic, depending on the other replicas of its service.
     let keeps_traffic = task.status.handling == Handling::KeepTraffic;
     let runs = task.status.state == TaskState::Running && (keeps_traffic || !is_being_replaced);
     let standing = match (stays && runs, task.is_up() || keeps_traffic) {
@@ -205,18 +226,22 @@ fn replica(state: &ClusterState, task: &Task, ready: &BTreeSet<NodeId>, keeps_se
 #[derive(Debug, Default)]
 struct SentView {
     overview: Overview,
-    /// The networks that its own containers are on.
+    /// The networks that the node's own containers are on.
     own: BTreeSet<NetworkName>,
+    /// The networks of remote replicas that the node has been sent.
     networks: BTreeMap<NetworkName, NetworkSettings>,
+    /// The remote replicas that the node has been sent: those of the overview that it needs routes to.
     replicas: BTreeMap<TaskId, Arc<RemoteReplica>>,
     /// The node's own replicas that others must stop routing to, with the state version that decided it.
     leaving: BTreeMap<TaskId, Version>,
+    /// The node's own replicas of which it has been told that no other node routes to them.
     forgotten: BTreeSet<TaskId>,
     replacements: Replacements,
 }
 
 impl SentView {
     /// The next update for the node, given that every node's routing has reached the version `everywhere`.
+    /// `own` has the networks that the node's containers are on now. The update is recorded as sent.
     fn next(&mut self, node: &NodeId, now: Overview, own: BTreeSet<NetworkName>, everywhere: Version) -> RemoteDiff {
         let mut diff = RemoteDiff { version: now.version, ..RemoteDiff::default() };
         if !Arc::ptr_eq(&self.overview.hosts, &now.hosts) {
@@ -239,7 +264,9 @@ impl SentView {
             diff.http = Some(now.http.clone());
         }
         if own != self.own || !has_same_routes {
-            // The set of relevant replicas has changed, including among the unchanged ones.
+            // The node has joined or left a network, or other services have HTTP routes now. That can change whether it
+            // needs a replica that has not changed itself. After the clear, the diff below examines every replica, but
+            // reports no removals, so those are collected here.
             self.own = own;
             self.overview.replicas.clear();
             diff.gone = self.replicas.keys().filter(|task| !now.replicas.contains_key(*task)).cloned().collect_set();
@@ -266,6 +293,7 @@ impl SentView {
 
     /// Tracks which of the node's own replicas leave the load balancing rotation, and which rejoin it or are gone.
     fn follow_own(&mut self, node: &NodeId, now: &Overview, diff: &mut RemoteDiff) {
+        // Whether DNS names or published ports may lead to the replica.
         let leads = |replica: &RemoteReplica| replica.standing != Standing::Hidden;
         for change in self.overview.replicas.diff(&now.replicas) {
             let (task, left) = match change {
@@ -286,6 +314,7 @@ impl SentView {
         }
     }
 
+    /// Reports the leaving replicas as forgotten whose change every node's routing has reached.
     fn forget(&mut self, everywhere: Version, diff: &mut RemoteDiff) {
         let forgotten = self.leaving.iter().filter(|(_, since)| **since <= everywhere);
         diff.forgotten = forgotten.map(|(task, _)| task.clone()).collect_set();
@@ -293,9 +322,12 @@ impl SentView {
         self.forgotten.extend(diff.forgotten.iter().cloned());
     }
 
+    /// Whether `node` needs a route to the replica. It does if the replica is on another node, and either has a
+    /// published port or an HTTP route, or shares a network with the containers of `node`.
     fn concerns(&self, node: &NodeId, replica: &RemoteReplica) -> bool {
         let is_public = !replica.ports.is_empty() || self.overview.http.has_routes(&replica.service);
-        // A replica that has no such address yet may come up while there is no leader.
+        // A replica that has not started yet is `Hidden`, and has no `published_at` address. It is sent anyway, because
+        // it may come up while there is no leader to send it.
         let publishes = is_public && (replica.published_at.is_some() || replica.standing == Standing::Hidden);
         replica.node != *node && (publishes || replica.addresses.keys().any(|network| self.own.contains(network)))
     }

@@ -1,8 +1,20 @@
 //! The stored state of a service's last update, and what follows from it: whether the update is on hold, whether its
 //! rollback target is still needed, and whether its tasks wait for one-shots.
 //!
-//! An update is *on trial* while its failure would roll it back automatically. It is *held* while it waits for a user:
-//! after its canaries, after a failure, or because it was paused.
+//! Terms:
+//! - The *rollback target*, `Earlier` in the code, is the spec that a rollback restores.
+//! - The *canaries* are the replicas that are updated first. `x-canary` gives their number.
+//! - An update is *held* while it waits for a user: after its canaries, after a failure, or because it was paused.
+//! - An update is *on trial* while its failure would roll it back automatically.
+//! - An update is *untried* if it began at zero replicas, and no replica has completed it yet.
+//! - An update is *provisional* while it is on trial or untried, or keeps its rollback target for failing replicas.
+//!   The planner ends that when the update is complete.
+//! - A *one-shot* is a service that runs to completion, such as a migration.
+//!
+//! For example, `web` runs three replicas of `app:1`, with one canary and `failure_action: rollback`. An apply of
+//! `app:2` makes `app:1` the rollback target, and the update is on trial and held: only the canary is replaced. When
+//! the user resumes the update, the hold ends. When the update is complete, the trial ends too. `app:1` remains the
+//! rollback target, but `Rollout::needed` no longer returns its version.
 //!
 //! [`transitions`] has the changes of that state, and [`stored`] its format in snapshots.
 
@@ -24,6 +36,7 @@ use self::stored::StoredRollout;
 pub(super) use self::transitions::AppliedSpec;
 use super::{ClusterState, Service};
 
+/// The stored state of a service's last update.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredRollout", into = "StoredRollout")]
 pub struct Rollout {
@@ -37,6 +50,7 @@ pub struct Rollout {
     pub undone: Option<Undone>,
     pub retries: Retries,
     hold: Hold,
+    /// Why the update is held as failed: see `Rollout::failure`.
     failure: Option<Cause>,
     on_apply: OnApply,
     retention: Retention,
@@ -51,8 +65,8 @@ pub struct Rollout {
 enum Hold {
     #[default]
     None,
-    /// The update stops after its canaries, until the user resumes it. A service without `x-canary` has none, so it is
-    /// in this state only after its update has failed.
+    /// The update stops after its canaries, until the user resumes it. For a service without `x-canary`, this state
+    /// means that the update has failed and is held: with zero canaries, it reaches no further replica.
     AfterCanaries,
     /// The canaries have failed, and are no longer retried.
     CanariesFailed,
@@ -63,9 +77,11 @@ enum Hold {
 /// What applying the same file does to an update that is held as failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum OnApply {
-    /// The hold is from before 0.5.0, and the first apply after an upgrade must restart nothing.
+    /// The update stays held. This is for a hold that a release before 0.5.0 recorded, because the first apply after an
+    /// upgrade must restart nothing.
     #[default]
     KeepHold,
+    /// The apply gives the update another attempt.
     Retry,
 }
 
@@ -76,8 +92,8 @@ enum Retention {
     None,
     /// The update is rolled back automatically if it fails.
     Trial,
-    /// Failing replicas may have to go back to the target. It has secrets or networks of its own, or the service was
-    /// scaled to zero before the update had succeeded or failed.
+    /// Failing replicas may have to go back to the target, and it would otherwise not be kept. Either the target has
+    /// secrets or networks of its own, or the service was scaled to zero before the update had succeeded or failed.
     Fallback,
     /// Both reasons apply.
     TrialAndFallback,
@@ -102,12 +118,13 @@ enum Direction {
     EarlierRevision,
 }
 
-/// What the update replaces.
+/// Whether the update replaces a server. That decides whether an early exit with code 0 is a failure or a completion.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Predecessor {
     #[default]
     Other,
-    /// A server whose port is still published, although the new restart policy is one that a one-shot may have too.
+    /// The earlier version served a port that the new spec still has. The new restart policy does not restart after
+    /// exit code 0, so the new version could otherwise be mistaken for a one-shot.
     Server,
 }
 
@@ -120,10 +137,11 @@ enum ListenerCheck {
     Waived,
 }
 
-/// The further attempts of a failed update.
+/// The further attempts of a failed update. Its *peers* are the other services of its stack: a new version may fail
+/// only because it needs a peer's new version, so it is retried when that peer has been updated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retries {
-    /// How often users have retried the update. Each retry doubles the start allowance.
+    /// How often users have retried the update. Each retry doubles the time that a replica may take to come up.
     pub by_users: u32,
     /// The services that were still being updated when the update failed, and may have been the cause.
     pub awaited_peers: BTreeSet<ServiceName>,
@@ -250,8 +268,9 @@ impl ClusterState {
         specs.any(|spec| **spec != service.spec.task)
     }
 
-    /// Whether the service's update needs one-shots to complete, and has no replica up yet. Each attempt then waits for
-    /// them, because a later apply may bring the migration without which the first attempt failed.
+    /// Whether the service depends on the completion of one-shots, and its update has no replica up yet. Each attempt
+    /// of the update then waits for the one-shots, not only the first. For example, a new version fails for lack of a
+    /// migration, and a later apply adds it: the next attempt must not start before that migration has completed.
     pub fn update_awaits_completions(&self, service: &Service) -> bool {
         if service.awaited_completions().next().is_none() || service.rollout.goes_back() {
             return false;

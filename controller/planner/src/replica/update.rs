@@ -11,6 +11,13 @@
 //! | `Monitoring` | each has been up for `monitor` | `Complete` |
 //! | any | more replicas crash with the version than `max_failure_ratio` allows | `Failed` |
 //! | `Failed` | they have recovered | `Advancing` or `Complete` |
+//!
+//! A *slot* is a replica's position, such as `web.2`, and has one task for each attempt to run it. The *monitor period*
+//! is the `monitor` of the update policy. A task has *lasted* once it has been up for that period.
+//!
+//! For example, three replicas with a probe are updated one at a time, with `monitor: 5s`. The update is `Trying` until
+//! the first new task has been up for 5 s, and then `Advancing`. The version has now lasted, so for each other replica
+//! the update is `Trying` only until its task is up. After the third, it is `Monitoring` for 5 s, and then `Complete`.
 
 use std::{
     cell::LazyCell,
@@ -39,10 +46,15 @@ use crate::{clock::Clock, wait::Wait};
 /// Ordered from worst to best. An update has the worst phase of any of its replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum UpdatePhase {
+    /// More replicas fail with the latest version than the update policy tolerates.
     Failed,
+    /// A replica is being replaced, or its new task has not yet proved the version.
     Trying,
+    /// No new task has to prove the version, and some replicas remain to be replaced or started.
     Advancing,
+    /// The new tasks have proved the version, but one is still within its monitor period.
     Monitoring,
+    /// Every replica has lasted or has completed with the latest version, except those that are skipped.
     Complete,
 }
 
@@ -52,7 +64,8 @@ pub(crate) enum Verdict {
     Continue,
     /// The update goes no further, and the restart policy keeps trying the new version.
     Failing,
-    /// Like `Failing`. No replica is up, but none goes back, because the earlier version may not understand the data.
+    /// Like `Failing`. No replica is up, but none goes back to the earlier version, because the new version may have
+    /// migrated the data to a format that the earlier one does not understand.
     MayHaveMigrated,
     /// Like `Failing`. The update is not rolled back, because the earlier version would share a volume with this
     /// writer.
@@ -63,6 +76,7 @@ pub(crate) enum Verdict {
     /// The earlier spec is restored, because of this failed task.
     RollBack(Arc<Task>),
     /// The update goes on hold: its failing replicas go back to the earlier version, and the others keep theirs.
+    /// `awaited_peers` are the stack's other services whose unfinished updates may have caused the failure.
     Hold {
         failure: Option<Cause>,
         awaited_peers: BTreeSet<ServiceName>,
@@ -80,6 +94,7 @@ impl Verdict {
         !matches!(self, Self::Continue)
     }
 
+    /// Whether the failed update is due for a retry, or waits for other services' updates to get one.
     pub(crate) fn awaits_retry(&self) -> bool {
         match self {
             Self::Hold { awaited_peers, .. } => !awaited_peers.is_empty(),
@@ -104,6 +119,7 @@ pub(crate) struct Update {
     pub(crate) skipped: BTreeSet<Slot>,
     /// A replica has been up with the latest version for the monitor period.
     pub(crate) has_lasted: bool,
+    /// The same task spec has already run for the monitor period, as before a restart of the service.
     /// See [`stability::has_been_stable`]. Determined only while a replica is within its monitor period.
     pub(super) has_been_stable: bool,
     /// The desired replicas that have had a task, in order.
@@ -116,6 +132,7 @@ impl Update {
         let replicas = Replica::all(state, service, &desired.slots(), clock);
         let mut updated = state.tasks_of(&service.id).filter(|task| task.spec_version == service.spec_version);
         let lacks_replicas = replicas.len() < desired.count() as usize;
+        // A task is new while it is up and within its monitor period.
         let is_new = |record: &TaskRecord| record.condition.is_up() && !record.monitor_left(service).is_zero();
         let has_new_replica = replicas.iter().any(|replica| is_new(&replica.serving) || is_new(&replica.newest));
         let mut update = Self {
@@ -163,6 +180,7 @@ impl Update {
     ) -> (UpdatePhase, Option<Duration>) {
         let task = &record.task;
         if task.spec_version != service.spec_version {
+            // The task has another version. If it was told to stop for the update, its replacement has begun.
             let is_replaced = task.desired == Desired::Stop(StopReason::Updated);
             return (if is_replaced { UpdatePhase::Trying } else { UpdatePhase::Advancing }, None);
         }
@@ -195,9 +213,10 @@ impl Update {
     pub(crate) fn check_proven(&self, service: &Service, record: &TaskRecord) -> Result<(), Wait> {
         let task = &record.task;
         let left = match record.condition {
-            // A replica that has failed must first recover.
+            // The task follows a failure of its replica, so it must stay up until the replica counts as recovered.
             ReplicaCondition::Recovering { left, .. } => left,
-            // Without a probe, only uptime shows that the task works. That is awaited while a rollback is possible.
+            // The task has no probe, so only its uptime shows that it works. While a failure would roll the update back
+            // automatically, every such task must last for the monitor period, not only the first.
             ReplicaCondition::Monitored { left } if service.rollout.is_on_trial() => left,
             condition if !condition.is_up() => return Err(Wait::Up(Arc::clone(task))),
             // Once one replica has been up for the monitor period, the later ones need only be up.
@@ -221,8 +240,8 @@ pub(crate) enum Handover<'a> {
     Rebalancing,
 }
 
-/// Whether a slot's second task, `newest`, may take over. The error says how soon it may, if it only has to keep
-/// running.
+/// Whether a slot's second task, `newest`, may take over, so that the older task can be stopped. The error has the
+/// remaining time if `newest` only has to keep running, and `None` if it is not up.
 pub(crate) fn check_handover(
     state: &ClusterState,
     service: &Service,
@@ -236,7 +255,8 @@ pub(crate) fn check_handover(
     match (handover, record.condition) {
         (Handover::Update, _) => update.check_proven(service, &record).map_err(|wait| wait.time_left()),
         (_, ReplicaCondition::Stable) => Ok(()),
-        // A move never trades a stable task for one that is not.
+        // The older task must leave its node and is not stable either, so nothing is gained by waiting for the monitor
+        // period of the new one. A stable task is replaced only by a stable one.
         (Handover::Eviction(older), ReplicaCondition::Monitored { .. }) if !is_stable(older) => Ok(()),
         (_, condition) => Err(condition.stable_in()),
     }
@@ -256,6 +276,9 @@ pub(crate) fn is_inconclusive(state: &ClusterState, service: &Service, task: &Ta
 ///
 /// A replica whose version works nowhere is not among them, because an earlier update has broken it. If the next update
 /// skipped that replica and were faulty too, it would break one more.
+///
+/// For example, `web.3` crashes repeatedly with version 1, while `web.1` and `web.2` are stable with it. If `web.3`
+/// also crashes with version 2, the update skips it and does not fail.
 fn broken_before(state: &ClusterState, service: &Service, replicas: &[Replica], clock: &Clock) -> BTreeSet<Slot> {
     let records = state.tasks_of(&service.id).map(|task| TaskRecord::new(state, service, task, clock));
     let stable = records.filter(|record| record.condition == ReplicaCondition::Stable);
@@ -264,6 +287,7 @@ fn broken_before(state: &ClusterState, service: &Service, replicas: &[Replica], 
     for Replica { newest, .. } in replicas {
         let version = newest.task.spec_version;
         let is_broken_now = version != service.spec_version && newest.is_broken && working_versions.contains(&version);
+        // The slot was already broken when its update began, and no task has lasted in it since.
         let has_not_recovered = newest.task.past.was_broken && newest.success < Success::Lasted;
         if is_broken_now || has_not_recovered {
             slots.insert(newest.task.slot.clone());

@@ -1,4 +1,11 @@
 //! The load generators: one on each node that is reserved for them.
+//!
+//! A generator is a container in which the runner executes `roster-load` for each *step*, a period of load that is
+//! measured. The runner divides the load among the generators, and merges the JSON lines that they print.
+//!
+//! The load is either a request rate, which is sent regardless of the responses (open loop), or a number of *users*
+//! (closed loop). A user waits for each response, and then for a *think time*, before it sends its next request.
+//! A *stage* is a part of a step in which the rate or the number of users is constant or changes linearly.
 
 use std::{fmt, time::Duration};
 
@@ -18,12 +25,15 @@ use roster_proto::wire::{self, live_client::LiveClient};
 
 use crate::load_service::GENERATORS;
 
-/// That of `roster-load`.
+/// The default request timeout of `roster-load`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The lower bound for a generator's `--connections`.
 const MIN_CONNECTIONS: f64 = 1000.0;
+/// The upper bound for a generator's `--connections`.
 const MAX_CONNECTIONS: f64 = 20_000.0;
-/// No step is this long.
+/// Bounds the number of a second in a generator's output, and so the memory for parsing it. No step is this long.
 const MAX_SECONDS: usize = 10_000_000;
+/// The largest mean for which `poisson` simulates every arrival.
 const MAX_SAMPLED_GAPS: f64 = 1000.0;
 
 #[derive(Debug)]
@@ -31,7 +41,7 @@ pub struct Generators {
     client: LiveClient<Transport>,
     tasks: Vec<Task>,
     http: Http,
-    /// The longest latency that can meet the limit.
+    /// The highest latency in the experiment's limit or, without one, the request timeout.
     bound: Duration,
 }
 
@@ -56,7 +66,8 @@ impl Level {
     /// times, which is a Poisson process if that number has a Poisson distribution.
     pub(crate) fn with_random_count(&self, length: Duration, seed: u64) -> Self {
         let Self::Rate(rate) = self else { return self.clone() };
-        // Not the sequence of the arrival times, which would correlate with their number.
+        // The seed is inverted, because the first generator draws its arrival times from `seed`. With the same random
+        // sequence, those times would correlate with their number.
         let count = poisson(rate * length.as_secs_f64(), &mut StdRng::seed_from_u64(!seed));
         Self::Rate(count.max(1.0) / length.as_secs_f64())
     }
@@ -72,7 +83,11 @@ impl Level {
     }
 }
 
-/// Counts exponential gaps. A large mean is scaled down first, which keeps the variance and bounds the time.
+/// Draws a number from a Poisson distribution, by counting the arrivals with exponentially distributed gaps that fit
+/// into a period of length `mean`.
+///
+/// To bound the time, a large mean is approximated. For a mean of 100,000, a count is drawn with the mean 1,000, and
+/// its deviation from 1,000 is multiplied by 10, the square root of the ratio. The variance then equals the mean.
 fn poisson(mean: f64, random: &mut StdRng) -> f64 {
     let scaled = mean.min(MAX_SAMPLED_GAPS);
     let (mut count, mut elapsed) = (-1.0, 0.0);
@@ -100,6 +115,7 @@ impl fmt::Display for Level {
 #[derive(Debug)]
 pub(crate) struct Measured {
     pub(crate) begun: Timestamp,
+    /// The results of the requests, by the second in which they were due to be sent.
     pub(crate) seconds: Vec<Second>,
     pub(crate) responses: Responses,
     /// The successful responses that arrived in each second. Empty if a generator does not count them.
@@ -111,7 +127,7 @@ pub(crate) struct Measured {
 }
 
 impl Measured {
-    /// The `length` that follows `warm_up`, which is whole seconds.
+    /// The measurements of the period of `length` that follows the warm-up. `warm_up` must be whole seconds.
     pub(crate) fn without_warm_up(mut self, warm_up: Duration, length: Duration) -> Self {
         if warm_up.is_zero() {
             return self;
@@ -138,6 +154,7 @@ impl Measured {
 }
 
 impl Generators {
+    /// Finds the generators of the stack that are up. Fails if there is none.
     pub async fn find(client: &Client, options: &ConnectOptions, stack: &str, http: &Http) -> Result<Self, Error> {
         let filter = lookup::by_service(&format!("{stack}/{GENERATORS}"));
         let request = wire::ListTasksRequest { filter: Some(filter), all: false };
@@ -195,16 +212,21 @@ impl Generators {
         Ok(Measured { begun, seconds, responses, completions, in_flight, ends })
     }
 
-    /// The arguments for one generator's share. `None`: it has no user or no request.
+    /// The arguments for the share of the generator at `index`. `None`: it has no user or no request.
+    ///
+    /// With three generators, 300 requests per second become 100 for each, and 7 users become 3, 2 and 2. A step with
+    /// only two requests in total uses only two generators.
     fn share(&self, level: &Level, length: Duration, index: usize) -> Option<Vec<String>> {
         let requests = if let Level::Rate(rate) = level { (rate * length.as_secs_f64()) as usize } else { usize::MAX };
         let generators = Some(requests.clamp(1, self.tasks.len())).filter(|count| index < *count)? as f64;
         let length = format!("--for={}ms", length.as_millis());
-        // Enough that only a service that misses the limit anyway can occupy them all.
+        // By Little's law, a generator needs as many connections as its rate times the latency. It gets twice the
+        // number for the latency `bound`, so that only a service that misses the limit anyway can occupy them all.
         let connections = |rate: f64| {
             let needed = 2.0 * rate / generators * self.bound.as_secs_f64();
             format!("--connections={:.0}", needed.clamp(MIN_CONNECTIONS, MAX_CONNECTIONS))
         };
+        // This generator's part of `count` users, which are assigned to the generators round-robin.
         let users = |count: f64| (index..count as usize).step_by(self.tasks.len()).len();
         let millis = |stage: &Stage| (stage.seconds * 1000.0).max(1.0).round();
         Some(match level {
@@ -230,16 +252,20 @@ impl Generators {
     }
 }
 
+/// The successful responses that arrived in each second, summed over the generators. Empty if one does not count them.
 fn completions(ends: &[(String, End)], seconds: usize) -> Vec<u64> {
     let counts = || ends.iter().map(|(_, end)| &end.completions);
     let seconds = if counts().any(Vec::is_empty) { 0 } else { seconds };
     (0..seconds).map(|second| counts().filter_map(|counts| counts.get(second)).sum()).collect()
 }
 
+/// How many of the requests that were due in this second succeeded, whenever their responses arrived.
 fn successes(second: &Second) -> u64 {
     second.sent.saturating_sub(second.errors.values().sum())
 }
 
+/// The successful requests that still await their responses at the end of each second. For example, with 25 and 5
+/// requests sent in two seconds, and 5 responses in each, 20 are in flight after both.
 fn in_flight(seconds: &[Second], completions: &[u64]) -> Vec<u64> {
     let (mut counts, mut count) = (Vec::new(), 0);
     for (second, completed) in seconds.iter().zip(completions) {
@@ -249,6 +275,7 @@ fn in_flight(seconds: &[Second], completions: &[u64]) -> Vec<u64> {
     counts
 }
 
+/// The part of the command line that is the same for all generators.
 fn arguments(http: &Http) -> Vec<String> {
     let mut words = vec![GENERATOR.to_owned(), "--json".to_owned()];
     words.extend(http.urls.iter().map(|(url, _)| url.clone()));
@@ -261,6 +288,8 @@ fn arguments(http: &Http) -> Vec<String> {
     words
 }
 
+/// Parses a generator's output: a JSON line for each second with requests, and a final line. `None` if a line is
+/// invalid, or if the final line is missing.
 fn parse(answer: &[u8]) -> Option<(Vec<Second>, End)> {
     let mut seconds = Vec::new();
     for line in answer.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
