@@ -41,7 +41,7 @@ use self::{
 };
 use crate::{
     cluster::Cluster,
-    nodes::broker::{Answer, AskErrors, Broker, NodeRequestError, Part as Said, Upload},
+    nodes::broker::{Answer, AskErrors, Broker, NodeRequestError, Part as AgentPart, Upload},
     requests::{filter::resolve_node, history::previous_images, validate::image_reference_allowed},
     rpc::reply::not_cancelled,
 };
@@ -138,12 +138,12 @@ pub(crate) async fn pull(
         let others: Vec<_> = others.iter().map(|node| pull(*node, &image, &digest)).collect();
         answers.extend(join_all(others).await);
     }
-    whole(answers)
+    require_all(answers)
 }
 
 pub(crate) async fn list(broker: &Arc<Broker>, nodes: &[NodeId]) -> Result<Images, Status> {
     let request = Request::ImageList(wire::ImageList {});
-    whole(join_all(nodes.iter().map(|node| ask(broker, node, request.clone()))).await)
+    require_all(join_all(nodes.iter().map(|node| ask(broker, node, request.clone()))).await)
 }
 
 /// The error for a call that succeeded on only some nodes. `done` describes what those nodes did.
@@ -181,16 +181,19 @@ pub(crate) async fn load(
     if header.import.is_some() {
         nodes = import::importers(state, nodes)?;
     }
-    // `meant` has the architectures that the archive may be for. A node skips an image that it cannot run and that one
+    // `architectures` are those that the archive may be for. A node skips an image that it cannot run and that one
     // of these can, so that the image does not replace its own variant of that name. The architectures of Down nodes
     // count too, because otherwise the Ready nodes would load an image that is meant for those.
-    let meant: BTreeSet<String> = match reach {
+    let architectures: BTreeSet<String> = match reach {
         Reach::Named => nodes.iter().map(|node| share::kind(state, node.as_str())).collect(),
         Reach::OnDemand | Reach::Everyone => architectures::of_nodes(state).into_iter().cloned().collect(),
     };
-    let is_mixed = meant.len() > 1;
-    let load =
-        wire::ImageLoad { base: String::new(), import: header.import, node_architectures: Vec::from_iter(meant) };
+    let is_mixed = architectures.len() > 1;
+    let load = wire::ImageLoad {
+        base: String::new(),
+        import: header.import,
+        node_architectures: Vec::from_iter(architectures),
+    };
     let (images, errors) = reported(relay(broker, &nodes, &load, data(archive)).await?);
     // The nodes that were sent the archive but loaded no image, because they failed or skipped all its images.
     let refused: Vec<NodeId> = nodes.into_iter().filter(|node| !share::has(&images, node)).collect();
@@ -308,7 +311,7 @@ pub(crate) async fn copy(
     let mut pieces = std::pin::pin!(stream::try_unfold(archive, |mut archive| async move {
         match archive.next().await.transpose()? {
             None => Ok(None),
-            Some(Said::Archive(piece)) => Ok(Some((piece, archive))),
+            Some(AgentPart::Archive(piece)) => Ok(Some((piece, archive))),
             Some(_) => Err(unexpected_response(&archive)),
         }
     }));
@@ -336,7 +339,7 @@ async fn ask(broker: &Arc<Broker>, node: &NodeId, request: Request) -> Result<Im
 }
 
 /// The images of all nodes, or all errors if any node failed.
-fn whole(answers: Answers) -> Result<Images, Status> {
+fn require_all(answers: Answers) -> Result<Images, Status> {
     let (images, errors) = reported(answers);
     if errors.is_empty() { Ok(images) } else { Err(AskErrors(errors).into()) }
 }

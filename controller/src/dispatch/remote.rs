@@ -79,7 +79,7 @@ impl Overviews {
     fn of(&self, state: &ClusterState) -> Overview {
         let mut latest = self.0.lock();
         if latest.version < state.version {
-            latest.follow(state);
+            latest.advance_to(state);
         }
         latest.clone()
     }
@@ -87,7 +87,7 @@ impl Overviews {
 
 impl Overview {
     /// Updates the overview to a later state.
-    fn follow(&mut self, state: &ClusterState) {
+    fn advance_to(&mut self, state: &ClusterState) {
         let ready: BTreeSet<NodeId> =
             state.nodes.values().filter(|node| node.state == NodeState::Ready).map(|node| node.id.clone()).collect();
         let affine: BTreeSet<ServiceId> =
@@ -255,7 +255,7 @@ impl SentView {
             self.replacements.clone_from(&replacements);
             diff.replacements = Some(replacements);
         }
-        self.follow_own(node, &now, &mut diff);
+        self.track_own_replicas(node, &now, &mut diff);
         self.forget(everywhere, &mut diff);
         let mut has_same_routes = true;
         if self.overview.http != now.http {
@@ -276,7 +276,7 @@ impl SentView {
                 DiffItem::Add(task, replica) | DiffItem::Update { new: (task, replica), .. } => (task, Some(replica)),
                 DiffItem::Remove(task, _) => (task, None),
             };
-            match replica.filter(|replica| self.concerns(node, replica)) {
+            match replica.filter(|replica| self.needs_route(node, replica)) {
                 Some(replica) if self.replicas.get(task) != Some(replica) => {
                     diff.replicas.insert(task.clone(), replica.clone());
                 }
@@ -292,20 +292,20 @@ impl SentView {
     }
 
     /// Tracks which of the node's own replicas leave the load balancing rotation, and which rejoin it or are gone.
-    fn follow_own(&mut self, node: &NodeId, now: &Overview, diff: &mut RemoteDiff) {
+    fn track_own_replicas(&mut self, node: &NodeId, now: &Overview, diff: &mut RemoteDiff) {
         // Whether DNS names or published ports may lead to the replica.
-        let leads = |replica: &RemoteReplica| replica.standing != Standing::Hidden;
+        let takes_traffic = |replica: &RemoteReplica| replica.standing != Standing::Hidden;
         for change in self.overview.replicas.diff(&now.replicas) {
             let (task, left) = match change {
                 DiffItem::Update { old: (_, old), new: (task, new) } if new.node == *node => {
-                    (task, leads(old) && !leads(new))
+                    (task, takes_traffic(old) && !takes_traffic(new))
                 }
                 DiffItem::Remove(task, old) if old.node == *node => (task, false),
                 _ => continue,
             };
             match left {
                 true => _ = self.leaving.insert(task.clone(), now.version),
-                false if now.replicas.get(task).is_none_or(|replica| leads(replica)) => {
+                false if now.replicas.get(task).is_none_or(|replica| takes_traffic(replica)) => {
                     self.leaving.remove(task);
                     diff.remembered.extend(self.forgotten.take(task));
                 }
@@ -324,7 +324,7 @@ impl SentView {
 
     /// Whether `node` needs a route to the replica. It does if the replica is on another node, and either has a
     /// published port or an HTTP route, or shares a network with the containers of `node`.
-    fn concerns(&self, node: &NodeId, replica: &RemoteReplica) -> bool {
+    fn needs_route(&self, node: &NodeId, replica: &RemoteReplica) -> bool {
         let is_public = !replica.ports.is_empty() || self.overview.http.has_routes(&replica.service);
         // A replica that has not started yet is `Hidden`, and has no `published_at` address. It is sent anyway, because
         // it may come up while there is no leader to send it.
@@ -354,7 +354,11 @@ impl SentView {
 }
 
 /// Sends the node its view of the other nodes, then an update whenever it changes.
-pub(super) async fn tell(dispatcher: &Dispatcher, session: &Session, batching: &RouteBatching) -> Result<(), Status> {
+pub(super) async fn send_updates(
+    dispatcher: &Dispatcher,
+    session: &Session,
+    batching: &RouteBatching,
+) -> Result<(), Status> {
     let mut states = dispatcher.cluster.watch();
     let mut everywhere = dispatcher.route_acks.everywhere();
     let follower = dispatcher.route_acks.join(session.number(), &session.node);

@@ -163,7 +163,7 @@ impl SessionTask {
             end = confirm(dispatcher, session, beats_here) => end,
             end = report(dispatcher, session, proposals) => end,
             end = assign(dispatcher, session, &routes) => end,
-            end = remote::tell(dispatcher, session, &routes) => end,
+            end = remote::send_updates(dispatcher, session, &routes) => end,
             end = measure::tell(dispatcher, session) => end,
             status = dispatcher.wait_for_revocation(&session.node), if has_certificate => Err(status),
             Err(error) = dispatcher.end_maintenance_when_ready(&session.node), if was_refused => Err(error.into()),
