@@ -4,7 +4,7 @@ use std::{fmt, io, path::PathBuf};
 
 use roster_model::id::TaskId;
 
-use super::{faults::DelayError, host::HostError, nft::NftError, subnet::Subnet};
+use super::{host::HostError, netem::DelayError, nft::NftError, subnet::Subnet};
 
 /// BR_MAX_PORTS (net/bridge/br_private.h) minus the reserved number that means "no port".
 pub const MAX_BRIDGE_PORTS: u32 = 1023;

@@ -8,8 +8,6 @@
 //! Loopback, the container bridge and port 22 are exempt, and so is IPv6 neighbour discovery, without which port 22
 //! would be unreachable. A link's rules match only the tunnel's outgoing packets.
 
-mod delay;
-
 use std::{
     io,
     net::{IpAddr, Ipv4Addr},
@@ -23,8 +21,11 @@ use roster_model::{
 use serde_json::Value;
 use tokio::sync::Mutex;
 
-pub use self::delay::DelayError;
-use super::{NetworkConfig, NetworkError, nft};
+use super::{
+    NetworkConfig, NetworkError,
+    netem::{self, DelayError},
+    nft,
+};
 
 /// Minimum burst of a rate limit, in bytes: the kernel passes on packets of up to 64 KiB.
 const MIN_BURST: u64 = 128 << 10;
@@ -90,13 +91,13 @@ impl Faults {
         if what.delay().is_some() {
             let active = self.active_faults(&mut may_exist, None).await?;
             let is_free = |band: &u8| active.iter().all(|(other, used)| other == id || *used != Some(*band));
-            band = Some(delay::BANDS.filter(is_free).min().ok_or(DelayError::TooMany)?);
+            band = Some(netem::BANDS.filter(is_free).min().ok_or(DelayError::TooMany)?);
             is_only_delay = active.iter().all(|(_, band)| band.is_none());
         }
         *may_exist |= !dry_run;
         let loaded: Result<(), NetworkError> = async {
             if let Some((band, delay)) = band.zip(what.delay()) {
-                delay::prepare(&self.bridge, band, delay).await?;
+                netem::prepare(&self.bridge, band, delay).await?;
             }
             let rules = rules(&self.fault_table(id), &self.bridge, what, band, lasts);
             let loaded = if dry_run { nft::check(&rules).await } else { nft::load(&rules).await };
@@ -104,7 +105,7 @@ impl Faults {
         }
         .await;
         if is_only_delay && (dry_run || loaded.is_err()) {
-            delay::clear().await?;
+            netem::clear().await?;
         }
         loaded
     }
@@ -152,7 +153,7 @@ impl Faults {
             }
         }
         if removed_delay && on.iter().all(|(_, band)| band.is_none()) {
-            delay::clear().await?;
+            netem::clear().await?;
         }
         *may_exist = !on.is_empty();
         Ok(on)
@@ -208,8 +209,8 @@ fn delay_band(table: &[Value]) -> Option<u8> {
     let mut expressions = table.iter().filter_map(|object| object.pointer("/rule/expr")?.as_array()).flatten();
     expressions.find_map(|expression| match expression.pointer("/mangle/key/meta/key")?.as_str()? {
         // Earlier releases select their only band with a mark.
-        "mark" => Some(*delay::BANDS.start()),
-        _ => u8::from_str_radix(expression["mangle"]["value"].as_str()?.strip_prefix(delay::HANDLE)?, 16).ok(),
+        "mark" => Some(*netem::BANDS.start()),
+        _ => u8::from_str_radix(expression["mangle"]["value"].as_str()?.strip_prefix(netem::HANDLE)?, 16).ok(),
     })
 }
 
@@ -225,7 +226,7 @@ fn elements(lasts: Duration) -> String {
 fn rules(table: &str, bridge: &str, what: &NetworkFault, band: Option<u8>, lasts: Duration) -> String {
     let elements = elements(lasts);
     let classify =
-        band.map_or(AVOID_SHORTCUT.to_owned(), |band| format!("meta priority set {}{band:x}", delay::HANDLE));
+        band.map_or(AVOID_SHORTCUT.to_owned(), |band| format!("meta priority set {}{band:x}", netem::HANDLE));
     let outgoing = |slowness: &Slowness| [vec![classify.clone()], loss_and_rate(slowness)].concat();
     let lines = match what {
         NetworkFault::Cut(from) => [cut(from, "saddr"), cut(from, "daddr")],

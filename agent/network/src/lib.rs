@@ -43,6 +43,7 @@ mod ipam;
 mod ipv6;
 mod ipv6_addresses;
 mod listening;
+mod netem;
 mod netfilter;
 mod netlink;
 mod netns;
@@ -90,10 +91,11 @@ pub use self::{
     endpoints::{HostsEntries, NetworkEndpoint, endpoints, shared_names},
     error::{Errors, MAX_BRIDGE_PORTS, NetworkError},
     faults::Faults,
-    faults::{DelayError, NetworkFault},
+    faults::NetworkFault,
     ifname::{check_table, is_bridge},
     ipv6_addresses::has_ipv6,
     listening::{HostListeners, is_loopback_alias, listener, reachable_ports, tcp_listeners},
+    netem::DelayError,
     nft::NftError,
     refusals::Destinations,
     repair::{FirewallWarning, Warnings},
