@@ -1,8 +1,8 @@
 //! The registry of connected agents.
 //!
-//! Guarantees: at most one session per node; a newer one closes the older, unless [`crate::dispatch::duplicate`] refuses it. Not
-//! here: node health, which is in [`crate::nodes::liveness`]; a closed session says nothing about the node before its
-//! deadline.
+//! Guarantees: at most one session per node; a newer one closes the older, unless [`crate::dispatch`] refuses it as a
+//! duplicate. Not here: node health, which is in [`crate::nodes::liveness`]; a closed session says nothing about the
+//! node before its deadline.
 
 use std::{
     collections::BTreeMap,
