@@ -247,11 +247,14 @@ fn runs_the_store(release: &str, mut cluster: Cluster) {
     assert_eq!(sh(&cluster, "store/app", app), "2\ncopied\nbuilt\ndb.1\n");
     assert!(sh(&cluster, "store/app", "ip address").contains("inet 10.8.0."), "the subnet of the network `outside`");
 
-    for stack in ["store", "keys"] {
-        let file = cluster.path(&format!("stacks/{stack}/compose.yaml"));
-        let text = cluster.ok(&["apply", "--yes", "--detach", &file.to_string_lossy()]);
-        assert!(text.contains("Nothing to do"), "{text}");
-    }
+    let text =
+        cluster.ok(&["apply", "--yes", "--detach", &cluster.path("stacks/store/compose.yaml").to_string_lossy()]);
+    assert!(text.contains("Nothing to do"), "{text}");
+    // The images of `keys` do not exist. Between two attempts of a replica, the plan lists its next start.
+    wait::until("the stack `keys` to match its file", || {
+        let output = cluster.rctl(&["plan", &cluster.path("stacks/keys/compose.yaml").to_string_lossy()]);
+        if output.stdout.contains("Nothing to do") { Ok(()) } else { Err(output) }
+    });
     cluster.ok(&["rollback", "--settle=1s", "store"]);
     assert_eq!(sh(&cluster, "store/app", "echo $VERSION"), "1\n");
     assert_eq!(sh(&cluster, "store/db", "cat /data/migrations"), "migrated\n", "the job ran again");
