@@ -236,7 +236,8 @@ fn signals_get_through_whatever_is_stuck() {
     wait::until("the input to be full", || {
         cluster.ok(&["version"]);
         let now = written.load(Ordering::Relaxed);
-        let full = now == last && now > 512 << 10;
+        // rctl stops reading once less than a chunk of 128 KiB is left of the window of 512 KiB.
+        let full = now == last && now > 384 << 10;
         last = now;
         if full { Ok(()) } else { Err(now) }
     });
