@@ -154,6 +154,8 @@ fn process_1_inherits_no_cancelled_hook() {
         "    post_start: [{command: [sh, -c, 'test -e /tmp/hooked || { touch /tmp/hooked; sleep 1004 | cat; }']}]\n";
     cluster.ok(&["apply", "--detach", &cluster.spec(&format!("{SPEC}{hook}")).to_string_lossy()]);
     let program = until_started(&cluster, "sleep 1004");
+    // Only one probe succeeds. Once the next one runs, the agent has recorded that result.
+    until_started(&cluster, PROBE);
     cluster.stop_agent();
     until_reaped(program);
     cluster.start_agent();
