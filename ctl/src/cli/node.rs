@@ -49,8 +49,8 @@ Examples:
 Tasks move as in an update of their service, with its order and parallelism, however many nodes are drained. Replicas \
 that are down count against the parallelism, unless you pass --force. A task that fits on no other node stays, and \
 shows the reason. Waits until the nodes are empty and the moved replicas are up again, and reports where each task \
-moved. If tasks remain after --timeout, rctl lists them with the reasons and exits with code 3; the nodes stay \
-drained, and the tasks move as soon as they can. Ctrl-C only stops the wait.
+moved. If tasks remain after --timeout, or only replicas that must stay are left, rctl lists them with the reasons \
+and exits with code 3; the nodes stay drained, and the tasks move as soon as they can. Ctrl-C only stops the wait.
 
 A replica with a named volume stays, unless --volumes moves the volumes too, one after another as `rctl volume move` \
 does. A single replica with a writable bind mount stays unless another node shares that directory. Anonymous volumes \
