@@ -48,8 +48,10 @@ pub(super) fn apply(resolver: &mut Resolver<'_>, document: &mut Node, including:
         if let Value::Mapping(entries) = &mut model.value {
             entries.retain(|entry| ADDED.contains(&entry.key.as_str()));
         }
-        let own = std::mem::replace(document, Node::new(document.span, Value::Null));
-        *document = merge(model, own, &[], &resolver.sources, resolver.diagnostics);
+        // The document keeps its span, which selects the variables for the files that its services extend.
+        let span = document.span;
+        let own = std::mem::replace(document, Node::new(span, Value::Null));
+        *document = Node { span, ..merge(model, own, &[], &resolver.sources, resolver.diagnostics) };
     }
 }
 

@@ -53,6 +53,20 @@ fn paths_are_relative_to_the_first_file_or_to_the_included_or_extended_one() {
 }
 
 #[test]
+fn the_variables_of_an_included_project_do_not_reach_an_extended_file() {
+    let written = [
+        ("compose.yaml", "name: m\ninclude: [one/a.yaml]\nservices: {web: {extends: {file: b.yaml, service: base}}}"),
+        ("b.yaml", "services: {base: {image: 'web:${TAG:-default}'}}"),
+        ("one/a.yaml", "services: {one: {image: 'one:$TAG'}}"),
+        ("one/.env", "TAG=1"),
+    ];
+    let loaded =
+        load_of(&written, &["compose.yaml"], &Options::default()).unwrap_or_else(|problems| panic!("{problems}"));
+    let images = Vec::from_iter(loaded.stack.services.values().map(|service| service.task.image.as_str()));
+    assert_eq!(images, ["one:1", "web:default"]);
+}
+
+#[test]
 fn what_is_wrong_with_other_files_names_them() {
     let written = [
         ("a.yaml", "include: [b.yaml, none.yaml]\nservices: {a: {extends: {file: c.yaml, service: x}, image: a}}"),
