@@ -257,14 +257,17 @@ impl Comparison {
         }
     }
 
-    /// Gives the last replicas the fault, or kills them. It skips those that do not work in both orchestrators, and
-    /// returns the number of the others.
+    /// Gives the last replicas the fault, or kills them. It skips those that do not work with the same image in both
+    /// orchestrators, because an update would cure only one of them. Returns the number of the others.
     fn fail(&mut self, count: usize, fault: Option<Fault>) -> usize {
         let service = self.plain.services.get_mut(&self.web).unwrap();
         let mut failed = 0;
         for replica in service.replicas.iter_mut().rev().take(count) {
             let Some(theirs) = replica.container.as_mut() else { continue };
             let Some(ours) = find_counterpart(&mut self.roster.hosts, theirs) else { continue };
+            if ours.process.image != theirs.process.image {
+                continue;
+            }
             ours.process.set_fault(fault);
             theirs.process.set_fault(fault);
             failed += 1;

@@ -254,3 +254,9 @@ fn a_slow_migration_succeeds_after_an_overload_and_a_slower_one() {
         play(Setup { storage: Storage::Database, has_long_monitor: true, ..service(1) }, &steps);
     }
 }
+
+#[test]
+fn a_fault_during_an_update_affects_the_same_version_in_both_orchestrators() {
+    let setup = Setup { has_short_probes: false, program: Program { start: 1, ..Program::default() }, ..service(3) };
+    play(setup, &[(Step::Release(Program::default(), None), 0), (Step::Fail(Fault::Hangs, 6), 0)]);
+}
