@@ -233,8 +233,7 @@ fn reconcile_handover(
 /// Leaves the slot with one task, because the replacement has a version that the slot should no longer get.
 fn end_outdated_handover(builder: &mut PlanBuilder, service: &Service, older: &[&Arc<Task>], newest: &Arc<Task>) {
     // If only the replacement serves, it stays until the update reaches it within the disruption budget.
-    let is_dispensable = |task: &&Arc<Task>| !builder.state.is_up(task) && task.spec_version != service.spec_version;
-    let keeps_newest = builder.state.is_up(newest) && older.iter().all(is_dispensable);
+    let keeps_newest = builder.state.is_up(newest) && !older.iter().any(|task| builder.state.is_up(task));
     for task in if keeps_newest { older } else { std::slice::from_ref(&newest) } {
         stop(builder, task, rollout::stop_reason(&builder.state, service, task));
     }

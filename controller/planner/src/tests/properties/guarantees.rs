@@ -758,3 +758,22 @@ fn time_on_a_lost_node_does_not_make_a_spec_stable() {
         (apply(App::HealthyOnce, Policy::OnFailure(FailureAction::Pause)), 20),
     ]);
 }
+
+#[test]
+fn a_return_to_the_earlier_spec_keeps_a_replacement_that_is_the_only_one_to_serve() {
+    let apply = |policy, seconds| (Action::Apply { service: "web", app: App::Works, policy }, seconds);
+    let kill = |index, action, seconds| (Action::Replica("web", index, action), seconds);
+    play_with(
+        vec!["web"],
+        &[
+            kill(0, ReplicaAction::Kill, 0),
+            apply(Policy::StartFirst, 2),
+            apply(Policy::Default, 2),
+            apply(Policy::Default, 10),
+            kill(2, ReplicaAction::KillWithoutLeader, 2),
+            kill(0, ReplicaAction::Kill, 0),
+            apply(Policy::Default, 2),
+            apply(Policy::Default, 10),
+        ],
+    );
+}
