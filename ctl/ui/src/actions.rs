@@ -144,7 +144,8 @@ async fn preview(app: &App, call: &Call) -> Result<Vec<ServicePlan>> {
 
 pub(crate) async fn plan(State(app): Shared, Json(action): Json<Action>) -> Result<Json<Plan>> {
     let command = action.command(app.options.context.as_deref());
-    let mut selected = owners::by_targets(Vec::from_iter(action.replica().cloned()));
+    let replica = action.replica().cloned();
+    let mut selected = owners::by_targets(Vec::from_iter(replica.clone()));
     let mut plan = match call(&app, action, Purpose::Plan).await? {
         Call::Apply { wanted, prune, file, mut warnings } => {
             let mut plan = request_plan(&mut app.control(), &wanted, prune).await?;
@@ -165,7 +166,7 @@ pub(crate) async fn plan(State(app): Shared, Json(action): Json<Action>) -> Resu
         }
         call => {
             let mut services = preview(&app, &call).await?;
-            let base = base::for_services(&app, &services).await?;
+            let base = base::for_services(&app, &services, replica.as_deref()).await?;
             services.iter_mut().for_each(ServicePlan::hide_values);
             Plan { command, services: services.iter().map(ServicePlanView::from).collect(), base, ..Plan::default() }
         }
@@ -183,11 +184,12 @@ pub(crate) async fn run(
     let (mut control, mut faults) = (app.control(), roster_client::faults_over(app.transport.clone()));
     let mut failures = Vec::new();
     let mut warnings = Vec::new();
+    let replica = action.replica().cloned();
     let call = call(&app, action, Purpose::Apply).await?;
     let affected = preview(&app, &call).await?;
     let mut confirmation = Confirmation { app: &app, base: &base };
     if !matches!(call, Call::Apply { .. }) {
-        confirmation.check(&base::for_services(&app, &affected).await?)?;
+        confirmation.check(&base::for_services(&app, &affected, replica.as_deref()).await?)?;
     }
     // The services' full names are the targets, because a stack's name could also be that of a service.
     let targets: Vec<String> = affected.iter().map(|plan| plan.service.to_string()).collect();

@@ -86,6 +86,14 @@ async function changedPlans() {
   await confirm();
   await dialogCloses();
   await see("2/2");
+
+  await go("replicas/wiki/wiki.1");
+  await click("Kill");
+  await see("rctl fault kill wiki/wiki.1", "dialog");
+  await ask("rctl", "scale", "--detach", "wiki/wiki=1");
+  await confirm();
+  await see("Check it again.", "dialog");
+  await page.keyboard.press("Escape");
 }
 
 async function faultsAndDrains() {

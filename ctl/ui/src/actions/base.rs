@@ -10,7 +10,10 @@ use roster_client::{
     all,
     apply::{Observer, StackSource},
 };
-use roster_model::report::{ServicePlan, ServiceView, StackPlan};
+use roster_model::{
+    id::ServiceId,
+    report::{ServicePlan, ServiceView, StackPlan},
+};
 use roster_proto::wire;
 use serde_json::json;
 use sha2::{Digest, Sha256};
@@ -20,10 +23,13 @@ use crate::{
     error::{Error, Result},
 };
 
-pub(super) async fn for_services(app: &App, planned: &[ServicePlan]) -> Result<String> {
+/// `replica` is the target of a fault, as `STACK/SERVICE.SLOT`. A fault has no plan, but affects that service.
+pub(super) async fn for_services(app: &App, planned: &[ServicePlan], replica: Option<&str>) -> Result<String> {
     let request = wire::ListServicesRequest { filter: None, containers: true };
     let views: Vec<ServiceView> = all(roster_client::services(&app.control(), request).await?.services)?;
-    let affected = BTreeSet::from_iter(planned.iter().map(|plan| &plan.service));
+    let mut affected = BTreeSet::from_iter(planned.iter().map(|plan| &plan.service));
+    let has_replica = |id: &&ServiceId| replica.is_some_and(|replica| replica.starts_with(&format!("{id}.")));
+    affected.extend(views.iter().map(|view| &view.id).filter(has_replica));
     let stacks = BTreeSet::from_iter(affected.iter().map(|id| &id.stack));
     let mut digest = Sha256::new();
     for plan in planned {
@@ -42,7 +48,7 @@ pub(super) async fn for_services(app: &App, planned: &[ServicePlan]) -> Result<S
 
 /// Includes the spec, because the same text gives another one once a tag has moved or an env file has changed.
 pub(super) async fn for_apply(app: &App, wanted: &StackSource, plan: &StackPlan) -> Result<String> {
-    let mut digest = Sha256::new_with_prefix(for_services(app, &plan.services).await?);
+    let mut digest = Sha256::new_with_prefix(for_services(app, &plan.services, None).await?);
     digest.update(json!([plan.networks, plan.files]).to_string());
     digest.update(match wanted {
         StackSource::File(stack) | StackSource::Services(stack, _) => stack.encode_to_vec(),
