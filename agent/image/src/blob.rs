@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use futures::{Stream, stream};
 use reqwest::{
-    Response, StatusCode,
+    Response, StatusCode, Url,
     header::{CONTENT_RANGE, HeaderMap, RANGE},
 };
 use tokio::time::Instant;
@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     digest::Digest,
     error::ImageError,
+    import::Blob,
     reference::Name,
     registry::{Registries, chunk, failed},
 };
@@ -41,6 +42,8 @@ pub(super) struct Download<'d> {
     name: &'d Name,
     digest: Digest,
     size: u64,
+    /// Other sources of a foreign layer, which its registry need not have.
+    urls: &'d [Url],
     /// Current offset, including bytes from an earlier download.
     at: u64,
     answer: Option<Answer>,
@@ -62,13 +65,23 @@ impl<'d> Download<'d> {
     pub(super) fn stream(
         registries: &'d Registries,
         name: &'d Name,
-        digest: Digest,
-        size: u64,
+        Blob { digest, size }: Blob,
+        urls: &'d [Url],
         from: u64,
         retries: Retries,
     ) -> impl Stream<Item = Result<Bytes, ImageError>> + 'd {
-        let download =
-            Self { registries, name, digest, size, at: from, answer: None, takes_ranges: true, failures: 0, retries };
+        let download = Self {
+            registries,
+            name,
+            digest,
+            size,
+            urls,
+            at: from,
+            answer: None,
+            takes_ranges: true,
+            failures: 0,
+            retries,
+        };
         stream::try_unfold(download, async |mut download| Ok(download.next().await?.map(|piece| (piece, download))))
     }
 
@@ -132,10 +145,9 @@ impl<'d> Download<'d> {
     }
 
     async fn ask(&mut self) -> Result<Answer, ImageError> {
-        let path = format!("blobs/{}", self.digest);
         if self.at > 0 && self.takes_ranges {
             let range = format!("bytes={}-", self.at).parse().expect("digits are a header's value");
-            let response = self.registries.get(self.name, &path, HeaderMap::from_iter([(RANGE, range)])).await?;
+            let response = self.get(HeaderMap::from_iter([(RANGE, range)])).await?;
             match (response.status(), begin_of(&response)) {
                 (StatusCode::PARTIAL_CONTENT, Some(begin)) if begin <= self.at => {
                     return Ok(Answer { response, known: self.at - begin });
@@ -144,8 +156,21 @@ impl<'d> Download<'d> {
                 _ => self.takes_ranges = false,
             }
         }
-        let response = self.registries.get(self.name, &path, HeaderMap::new()).await?;
+        let response = self.get(HeaderMap::new()).await?;
         Ok(Answer { response, known: self.at })
+    }
+
+    /// Asks the registry first, because a mirror for hosts without internet access has the foreign layers too.
+    async fn get(&self, headers: HeaderMap) -> Result<Response, ImageError> {
+        let mut result = self.registries.get(self.name, &format!("blobs/{}", self.digest), headers.clone()).await;
+        for url in self.urls {
+            match &result {
+                Err(error) => tracing::debug!(%url, error = error.describe(), "trying another source of a layer"),
+                Ok(_) => break,
+            }
+            result = self.registries.get_external(self.name, url, &headers).await;
+        }
+        result
     }
 }
 

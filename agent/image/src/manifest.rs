@@ -1,6 +1,6 @@
 //! Distinguishes and validates image manifests and indexes.
 
-use oci_spec::image::{Descriptor, ImageIndex, ImageManifest};
+use oci_spec::image::{Descriptor, DigestAlgorithm, ImageIndex, ImageManifest};
 use serde::Deserialize;
 
 use super::{
@@ -47,11 +47,13 @@ impl Document {
 }
 
 pub(super) fn digest_of(descriptor: &Descriptor, place: &str) -> Result<Digest, ImageError> {
-    descriptor
-        .digest()
-        .to_string()
-        .parse()
-        .map_err(|error: super::digest::InvalidDigest| ImageError::bad(place, error.to_string()))
+    let digest = descriptor.digest();
+    if *digest.algorithm() != DigestAlgorithm::Sha256 {
+        let what =
+            format!("it has a {} digest, but only sha256 is supported: rebuild it with sha256", digest.algorithm());
+        return Err(ImageError::bad(place, what));
+    }
+    digest.to_string().parse().map_err(|error: super::digest::InvalidDigest| ImageError::bad(place, error.to_string()))
 }
 
 /// Selects the descriptor that best matches this host's platform.

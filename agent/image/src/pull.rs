@@ -182,7 +182,7 @@ impl Pull<'_> {
         }
         let expected = self.store.expect(&self.name.to_string());
         image.show(&expected);
-        let (mut import, image) = layers::add_all(&self, &expected.meter, &blobs, import, image).await?;
+        let (mut import, image) = layers::add_all(&self, &expected.meter, &manifest, &blobs, import, image).await?;
         let id = image.id();
         import.add_image(image);
         let store = self.store.clone();

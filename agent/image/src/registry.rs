@@ -163,6 +163,23 @@ impl Registries {
         self.ask(&Method::HEAD, name, path, headers).await
     }
 
+    /// GETs a layer from a URL in its descriptor. The response is as for `get`. No credentials are sent, because the
+    /// image's author has chosen the URL.
+    pub(super) async fn get_external(
+        &self,
+        name: &Name,
+        url: &Url,
+        headers: &HeaderMap,
+    ) -> Result<Response, ImageError> {
+        let response = self.follow(&Method::GET, name, url.clone(), headers, None).await?;
+        let status = response.status();
+        if status.is_success() || status == StatusCode::RANGE_NOT_SATISFIABLE {
+            return Ok(response);
+        }
+        let what = format!("a layer of {} is at {url}, which responded with {status}", name.familiar());
+        Err(failed(name, what, is_transient_status(status)))
+    }
+
     async fn ask(&self, method: &Method, name: &Name, path: &str, headers: HeaderMap) -> Result<Response, ImageError> {
         let anonymous = self.anonymous.as_deref().unwrap_or(self);
         for mirror in self.places.mirrors_of(&name.registry) {

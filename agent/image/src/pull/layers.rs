@@ -3,8 +3,12 @@
 //! Layers are unpacked in order, because each directory depends on those below. Until its turn, a layer is downloaded to
 //! its file in [`crate::downloads`]. The unpacker then reads that file, and takes over the connection for the rest.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream::BoxStream};
+use oci_spec::image::ImageManifest;
+use reqwest::Url;
 use roster_util::task::blocking;
 use tokio::sync::{Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -12,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::Pull;
 use crate::{
     blob::{Download, Retries},
+    digest::Digest,
     downloads::{Claim, PartialBlob},
     error::{ErrorKind, ImageError},
     import::{Blob, Import, Pending},
@@ -24,6 +29,8 @@ use crate::{
 const MAX_PREFETCHES: usize = 5;
 /// Downloads are stored only if this multiple of their size is free, so that they leave room for the unpacked layers.
 const SPACE_FACTOR: u64 = 6;
+/// The most `urls` that are tried for one layer.
+const MAX_URLS: usize = 8;
 
 /// A blob's part on disk, and the stream of the rest.
 struct Transfer<'a> {
@@ -37,6 +44,7 @@ type Prefetched<'a> = Result<Option<Transfer<'a>>, ImageError>;
 struct Layers<'a> {
     pull: &'a Pull<'a>,
     meter: &'a Meter,
+    urls: &'a HashMap<Digest, Vec<Url>>,
     stores_downloads: bool,
     prefetches: Semaphore,
     retries: Retries,
@@ -46,6 +54,7 @@ struct Layers<'a> {
 pub(super) async fn add_all(
     pull: &Pull<'_>,
     meter: &Meter,
+    manifest: &ImageManifest,
     blobs: &[Blob],
     mut import: Import,
     mut image: Pending,
@@ -59,9 +68,11 @@ pub(super) async fn add_all(
         return Err(ImageError::NoSpace { needed: Some(total), spare });
     }
     meter.begin(missing.iter().map(|blob| pull.store.downloads.stored_bytes(blob.digest)).sum(), total);
+    let urls = external_urls(manifest, blobs);
     let layers = Layers {
         pull,
         meter,
+        urls: &urls,
         stores_downloads: total * SPACE_FACTOR <= spare && total <= pull.store.limits.download_bytes,
         retries: Retries { outage: pull.store.limits.download_outage, parallel_downloads: CancellationToken::new() },
         prefetches: Semaphore::new(MAX_PREFETCHES),
@@ -70,6 +81,16 @@ pub(super) async fn add_all(
     let Err(ImageError::NoSpace { .. }) = result else { return result };
     pull.store.downloads.remove(&missing.iter().map(|blob| blob.digest).collect::<Vec<_>>());
     Err(ImageError::NoSpace { needed: meter.share().map(|share| (spare as f64 / share) as u64), spare })
+}
+
+/// The `urls` of the layers' descriptors. As in containerd, only valid HTTP and HTTPS URLs count.
+fn external_urls(manifest: &ImageManifest, blobs: &[Blob]) -> HashMap<Digest, Vec<Url>> {
+    let parse = |text: &String| Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    let mut urls = HashMap::new();
+    for (layer, blob) in manifest.layers().iter().zip(blobs) {
+        urls.insert(blob.digest, layer.urls().iter().flatten().filter_map(parse).take(MAX_URLS).collect());
+    }
+    urls
 }
 
 impl<'a> Layers<'a> {
@@ -129,8 +150,8 @@ impl<'a> Layers<'a> {
         let rest = Download::stream(
             self.pull.registries,
             self.pull.name,
-            blob.digest,
-            blob.size,
+            blob,
+            &self.urls[&blob.digest],
             arrived.bytes,
             self.retries.clone(),
         );

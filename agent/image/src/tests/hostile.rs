@@ -302,7 +302,7 @@ fn hostile_layouts() -> Vec<(&'static str, Vec<u8>, &'static str)> {
     let bad_name = layout.add(named(bad_name, "a/../../b")).finish();
     vec![
         ("a manifest that is not there", absent, "lacks"),
-        ("a digest of another algorithm", other_algorithm, "not a digest"),
+        ("a digest of another algorithm", other_algorithm, "only sha256 is supported"),
         ("a digest that is a path", outside, ""),
         ("a size that lies", wrong_size, "17 bytes"),
         ("indexes within indexes", nested, "nested too deep"),

@@ -10,10 +10,10 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use super::{
     Fixture,
-    build::{ImageSource, Tar, gzip},
+    build::{ImageSource, MANIFEST, Tar, gzip},
     script::Script,
 };
-use crate::{ErrorKind, ImageStore, digest::Digest, limits::Limits};
+use crate::{Credentials, ErrorKind, ImageStore, digest::Digest, limits::Limits};
 
 /// An image with two incompressible layers of `size` bytes each.
 fn large(size: usize) -> ImageSource {
@@ -400,4 +400,36 @@ async fn a_refused_prefetch_is_repeated_in_the_turn_of_its_layer() {
     let blob: &str = blob_of(&source, 1).to_string().leak();
     script.first.lock().unwrap().push_back((blob, StatusCode::FORBIDDEN, Vec::new()));
     assert_eq!(fixture.store.ensure(&script.serve().await.0).await.unwrap().id, source.id());
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_foreign_layer_comes_from_its_urls_without_the_login() {
+    let source = large(10_000);
+    let path = format!("/v2/web/blobs/{}", blob_of(&source, 0));
+    let mut elsewhere = Script { cut: Some(3_000), ..Script::default() };
+    elsewhere.image(&source);
+    let (name, elsewhere) = elsewhere.serve().await;
+    let host = name.trim_end_matches("/web");
+    let pull = async |urls: &[String]| {
+        let mut script = Script::default();
+        let mut manifest = script.image(&source);
+        manifest["layers"][0]["mediaType"] = "application/vnd.docker.image.rootfs.foreign.diff.tar.gzip".into();
+        manifest["layers"][0]["urls"] = urls.into();
+        script.manifest("latest", manifest.to_string(), MANIFEST);
+        script.answers.remove(&path);
+        let challenge = vec![(header::WWW_AUTHENTICATE, "Basic".to_owned())];
+        script.first.lock().unwrap().push_back(("manifests", StatusCode::UNAUTHORIZED, challenge));
+        let (reference, script) = script.serve().await;
+        let login = Credentials { user: "ann".into(), password: "secret".into(), identity_token: String::new() };
+        let fixture = Fixture::new();
+        let pulled = fixture.store.pull_as(&reference, login).await;
+        assert!(!script.asked("with a password").is_empty());
+        pulled.map(|image| image.id)
+    };
+    let (missing, present) = (format!("http://{host}/missing"), format!("http://{host}{path}"));
+    let error = pull(std::slice::from_ref(&missing)).await.unwrap_err().to_string();
+    assert!(error.contains(&format!("{missing}, which responded with 404")), "{error}");
+    assert_eq!(pull(&["ipfs://layer".to_owned(), missing, present]).await.unwrap(), source.id());
+    assert_eq!(elsewhere.asked("with a password"), [""; 0]);
 }
