@@ -74,7 +74,15 @@ impl Build {
         let exclude = Ignore::of(&step.exclude)?;
         let has_only_paths = paths.len() == step.sources.len();
         let mut step = CopyStep { sources: paths, ..step.clone() };
-        if step.target_may_be_file && has_only_paths && !self.has_directory(below, &step.target, &work)? {
+        // BuildKit makes such a layer without those below, so it hides a symlink in the target's path.
+        let hidden_symlink = match step.link && step.chmod.is_none() {
+            true => self.look_up(below, &step.target, &work, Tree::first_symlink)?,
+            false => None,
+        };
+        if step.target_may_be_file
+            && has_only_paths
+            && (hidden_symlink.is_some() || !self.has_directory(below, &step.target, &work)?)
+        {
             let is_file = |tree: &Tree, path: &Path| {
                 let directory = tree.existing_directory(path).map_err(BuildError::io("read the sources"))?;
                 Ok(directory.is_none() && archive_at(tree, path, &step)?.is_none())
@@ -101,6 +109,10 @@ impl Build {
         if step.chmod.is_some() || step.parents {
             key = json!(["directories", key]);
         }
+        // Older agents followed the symlink.
+        if hidden_symlink.is_some() {
+            key = json!(["symlink", key]);
+        }
         let key = self.key(key, below);
         if let Some(known) = self.known(key, no_cache) {
             return Ok((Some(known), true));
@@ -110,7 +122,13 @@ impl Build {
             trees.push(repository.fetch(work.join(format!("git-{number}")), &self.caller).await?);
         }
         let sources = Sources { files, fetched, trees };
-        self.write(key, below, work, move |to, place| copy(&step, &sources, &exclude, to, place)).await
+        self.write(key, below, work, move |to, place| {
+            if let Some(path) = hidden_symlink {
+                to.remove_file(&path).map_err(BuildError::file("replace", path.display()))?;
+            }
+            copy(&step, &sources, &exclude, to, place)
+        })
+        .await
     }
 
     /// Returns the content digest of the sources. It is cached, so the same files are hashed only once.
@@ -143,11 +161,20 @@ impl Build {
     }
 
     fn has_directory(&self, below: &[BuiltLayer], path: &str, work: &Path) -> Result<bool, BuildError> {
+        Ok(self.look_up(below, path, work, Tree::existing_directory)?.is_some())
+    }
+
+    /// Calls `find` with the files of the layers `below`.
+    fn look_up<T>(
+        &self,
+        below: &[BuiltLayer],
+        path: &str,
+        work: &Path,
+        find: impl FnOnce(&Tree, &Path) -> io::Result<T>,
+    ) -> Result<T, BuildError> {
         let layers: Vec<PathBuf> = below.iter().rev().map(|layer| self.building.path(layer)).collect();
-        let found = blocking_in_place(|| {
-            Tree::of(merged(&with_empty(&layers, work)?, None, work)?).existing_directory(Path::new(path))
-        });
-        found.map(|found| found.is_some()).map_err(BuildError::file("look up", path))
+        blocking_in_place(|| find(&Tree::of(merged(&with_empty(&layers, work)?, None, work)?), Path::new(path)))
+            .map_err(BuildError::file("look up", path))
     }
 
     pub(super) async fn make_directory(

@@ -14,13 +14,13 @@ use std::{
 use nix::{
     errno::Errno,
     fcntl::OFlag,
-    sys::stat::{Mode, fchmod, fstat, mkdirat},
+    sys::stat::{Mode, SFlag, fchmod, fstat, mkdirat},
     unistd::{Gid, Uid, fchown},
 };
 use roster_agent_containers::linux::containers::kept::merged;
 use roster_agent_image::Digest;
 pub(super) use roster_archive::fd::proc_path as fd_path;
-use roster_archive::{fd, links};
+use roster_archive::{create, fd, links};
 use roster_dockerfile::Ignore;
 
 /// Maximum number of paths that one pattern may match.
@@ -55,6 +55,26 @@ impl Tree {
     /// The path without symlinks. Its target need not exist.
     pub(super) fn resolve(&self, path: &Path) -> nix::Result<PathBuf> {
         links::resolve(&self.0, path, true)
+    }
+
+    /// The first of the path's ancestors, or the path itself, that is a symlink.
+    pub(super) fn first_symlink(&self, path: &Path) -> io::Result<Option<PathBuf>> {
+        let mut prefix = PathBuf::new();
+        for component in path.components() {
+            prefix.push(component);
+            match self.find(&prefix, false) {
+                Ok(found) if fd::file_type(&fstat(&found)?) == SFlag::S_IFLNK => return Ok(Some(prefix)),
+                Ok(_) => {}
+                Err(Errno::ENOENT | Errno::ENOTDIR) => break,
+                Err(errno) => return Err(errno.into()),
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) fn remove_file(&self, path: &Path) -> io::Result<()> {
+        let parent = self.find(path.parent().unwrap_or(path), true)?;
+        Ok(create::clear(&parent, path)?)
     }
 
     /// The content of `/etc/passwd` or `/etc/group`, which an earlier step may have made huge, or a named pipe.

@@ -131,6 +131,12 @@ fn the_directories_that_copy_creates_have_buildkits_modes_and_owners() {
         "stat -c %F /p/pipe; cat /p/target; echo \" $TARGETSTAGE\"",
         "fifo text last",
     );
+    expect(
+        "RUN mkdir /t /t/real && cd /t && ln -s real dir && ln -s real kept && ln -s real/target file\n\
+         COPY --link data/file /t/dir/sub/\nCOPY --link data/file /t/file\nCOPY --link --chmod=600 data/file /t/kept/",
+        "stat -c %F /t/dir /t/file /t/kept; ls /t/real /t/dir/sub",
+        "directory regular file symbolic link /t/dir/sub: file /t/real: file",
+    );
     cluster.down();
 }
 
