@@ -268,6 +268,9 @@ Examples:
 
     /// List tasks: where each replica runs, or why it does not
     #[command(after_help = "\
+If -f, -p or --project-directory precedes the command, it lists only that project, and -q omits the tasks that have \
+ended, as in Docker Compose.
+
 Examples:
   rctl ps                              all stacks
   rctl ps hello                        one stack
@@ -306,7 +309,8 @@ Examples:
     #[command(after_help = "\
 TARGET is a service or a whole stack (all replicas, each line prefixed), a replica (web.2) or a task id. The output \
 includes every earlier container whose log the nodes have retained, and a note says what is missing. Following a \
-service includes replicas that start later. When redirected to a file or a pipe, the container's bytes are unchanged.
+service includes replicas that start later. When redirected to a file or a pipe, the container's bytes are unchanged. \
+A service of the project that is not deployed is skipped.
 
 --failed-requests shows the requests that got a status of 500 or more, or an incomplete response, without their query \
 strings. Each node's proxy keeps a service's last 1,000 in memory. Beyond ten with the same cause in 10 s, it only \
@@ -413,6 +417,7 @@ Examples:
   rctl rm hello          the whole stack
   rctl rm -v hello       with its volumes and all data in them
   rctl rm hello/web      one service
+  rctl rm -sv web        with its anonymous volumes; named ones are kept
   rctl rm -f db          a container, even if it is running
   rctl rm $(rctl ps -aq -f status=exited)")]
     #[command(alias = "remove")]
@@ -650,11 +655,11 @@ pub struct Rm {
     /// Stacks, services, or containers by name or ID [default: the project's stopped services]
     #[arg(add = ArgValueCompleter::new(complete::removable))]
     pub targets: Vec<String>,
-    /// Without a target: remove the project's running services too
+    /// Also remove running services without a target, or with -v
     #[arg(short, long)]
     pub stop: bool,
-    /// Also remove the stacks' volumes and the containers' anonymous volumes, with all their data
-    #[arg(short, long, conflicts_with = "detach", requires = "targets")]
+    /// Also remove the stacks' volumes, and the anonymous volumes of services and containers, with all their data
+    #[arg(short, long, conflicts_with = "detach")]
     pub volumes: bool,
     /// Kill containers that are running. Stacks and services are always stopped first
     #[arg(short, long)]
@@ -668,6 +673,9 @@ pub struct Version {
     /// Show only rctl's version, without contacting a controller
     #[arg(long)]
     pub client: bool,
+    /// Print only the version of Docker Compose that rctl follows, for scripts that check it
+    #[arg(long, conflicts_with_all = ["client", "output", "format"])]
+    pub short: bool,
     #[command(flatten)]
     pub output: Output,
     #[command(flatten)]

@@ -38,7 +38,9 @@ use crate::{
 pub async fn run(mut cli: Cli) -> Result<Outcome, Error> {
     let options = cli.connection.options();
     project::select(cli.project.into_options())?;
-    targets::resolve_targets(&mut cli.command, &options).await?;
+    if !targets::resolve_targets(&mut cli.command, &options).await? {
+        return Ok(Outcome::Done);
+    }
     let connect = || async { Ok::<_, Error>(roster_client::control(&options).await?) };
     match cli.command {
         Command::Apply(args) => apply::apply(args, &options).await,

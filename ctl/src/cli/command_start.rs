@@ -10,7 +10,7 @@ use clap::{Arg, ArgAction, Command};
 use super::settings::HEADING;
 
 /// After the service, earlier releases passed these options to the program.
-const ONLY_BEFORE_SERVICE: [&str; 4] = ["build", "no_deps", "no_tty", "yes"];
+const ONLY_BEFORE_SERVICE: [&str; 5] = ["build", "no_deps", "no_tty", "pull", "yes"];
 
 /// The index of the command's first word, after the program name and its options.
 pub(super) fn command_begins(grammar: &Command, words: &[OsString]) -> usize {

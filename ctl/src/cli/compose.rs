@@ -76,7 +76,7 @@ pub struct DownStack {
     /// The grace period in seconds [default: each service's stop_grace_period]
     #[arg(short, long, value_name = "SECONDS")]
     pub timeout: Option<u32>,
-    /// Also remove the services' images, except those that another stack or a container uses
+    /// Also remove the services' images and their earlier builds, except those that another stack or a container uses
     #[arg(long, value_name = "WHICH")]
     pub rmi: Option<RemovedImages>,
     /// Ignored: all services of the stack are removed

@@ -149,8 +149,12 @@ Examples:
 The table has one row for each name of an image; -o wide names all its nodes. JSON, YAML and --format have one entry \
 for each image and node.
 
-Examples:\n  rctl image ls\n  rctl image ls --filter names=shop\n  rctl image ls -q")]
+Examples:\n  rctl image ls\n  rctl image ls --filter names=shop\n  rctl image ls -q web")]
     Ls {
+        /// Only the images that these services or stacks use [default: all, or those of the project that options before
+        /// the command name]
+        #[arg(value_name = "SERVICE|STACK", add = ArgValueCompleter::new(complete::services))]
+        targets: Vec<String>,
         #[command(flatten)]
         nodes: Nodes,
         #[command(flatten)]

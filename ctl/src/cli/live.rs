@@ -45,7 +45,9 @@ TARGET is a service (its first running replica), a replica (web.2) or a task id.
 environment, user, limits and security settings. Signals and terminal resizes are forwarded; a third Ctrl-C in a row \
 kills a program that does not react.
 
-On a terminal, a service gets -it by default. In a script, pass input with -i.
+On a terminal, a service gets -it by default. It also gets a pipe or a file that is redirected to this command. Input \
+that rctl inherits from a script, as in a `while read` loop, needs -i, unless -f, -p or --project-directory precedes \
+the command. On macOS, all input in a script counts as inherited.
 
 If the connection breaks or rctl exits, the program and its children are killed. To keep it running, press the detach \
 keys (ctrl-p, then ctrl-q) or start it with -d; its output is then discarded.
@@ -88,6 +90,10 @@ With a SERVICE, starts a one-off task with the service's image, environment, vol
 privileges. It publishes no ports, has no healthcheck, and is neither restarted nor moved. An apply ignores it; `rctl rm \
 STACK` removes it. Its name in `rctl ps`, `logs`, `exec` and `rm` is SERVICE-run-XXXXXXXX.
 
+The settings are the deployed ones, and a warning says if the Compose file has others. If -f, -p or \
+--project-directory precedes the command, it uses the file's image, environment, command, entrypoint, user and working \
+directory. Standard input is passed on as by `rctl exec`.
+
 A name that a service has means that service, and one that is a typo away from it is refused. With a tag, as in \
 nginx:latest, it is always an image.
 
@@ -126,6 +132,9 @@ pub struct Run {
     /// If the service must be deployed first: do not start the services that it depends on
     #[arg(long)]
     pub no_deps: bool,
+    /// If the service's image is taken from the file: fail instead of pulling it
+    #[arg(long, value_name = "POLICY", value_parser = ["never"])]
+    pub pull: Option<String>,
     /// If the service must be deployed first: take no snapshot of the volumes with `x-snapshots`
     #[arg(long)]
     pub no_snapshot: bool,

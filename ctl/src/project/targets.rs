@@ -47,14 +47,17 @@ enum Access {
 }
 
 /// Adds the default target, and the project's name to ambiguous ones. Asks before it changes what may not be meant.
-pub(crate) async fn resolve_targets(command: &mut Command, options: &ConnectOptions) -> Result<(), Error> {
+/// Returns whether there is anything left to do.
+pub(crate) async fn resolve_targets(command: &mut Command, options: &ConnectOptions) -> Result<bool, Error> {
     let mut warnings = BTreeMap::new();
     normalize_names(command);
     if !add_default(command, options).await? {
-        skip_undeployed(command, options).await?;
+        if !skip_undeployed(command, options).await? {
+            return Ok(false);
+        }
         warnings = qualify(command, options).await?;
     }
-    let Some(mut changed) = changed_objects(command)? else { return Ok(()) };
+    let Some(mut changed) = changed_objects(command)? else { return Ok(true) };
     let client = roster_client::control(options).await?;
     if matches!(command, Command::Rebalance(args) if args.services.is_empty()) {
         changed.targets.extend(owners::stack_users(&client).await?.into_keys().map(|stack| format!("{stack}/")));
@@ -63,11 +66,11 @@ pub(crate) async fn resolve_targets(command: &mut Command, options: &ConnectOpti
         warnings.entry(stack).and_modify(|first| *first = format!("{warning}; {first}")).or_insert(warning);
     }
     if warnings.is_empty() {
-        return Ok(());
+        return Ok(true);
     }
     let project = current_if_readable();
     let stack = project.as_ref().map(|project| project.name.as_str());
-    ownership::confirm(&warnings, stack, script_policy(command), options.assume_yes)
+    ownership::confirm(&warnings, stack, script_policy(command), options.assume_yes).map(|()| true)
 }
 
 /// Replaces the file's spelling of a service, such as `DB` or `shop.db`, with Roster's name for it.
@@ -85,15 +88,18 @@ fn normalize_names(command: &mut Command) {
     }
 }
 
-/// As in Compose, a script may stop or remove a list of services of which only some are deployed.
-async fn skip_undeployed(command: &mut Command, options: &ConnectOptions) -> Result<(), Error> {
-    let (Command::Stop(Stop { targets, .. })
-    | Command::Restart(Restart { targets, .. })
-    | Command::Rm(Rm { targets, .. })) = command
-    else {
-        return Ok(());
+/// As in Compose, a script may stop or remove services that are not deployed, and restart a list of which only some are.
+/// Returns whether a target remains.
+async fn skip_undeployed(command: &mut Command, options: &ConnectOptions) -> Result<bool, Error> {
+    // Compose's `rm -fv shop` keeps the named volumes, also if the project has the name of its service.
+    let (targets, means_service, needs_target) = match command {
+        Command::Stop(Stop { targets, .. }) => (targets, false, false),
+        Command::Restart(Restart { targets, .. }) => (targets, false, true),
+        Command::Rm(Rm { targets, stop, force, .. }) => (targets, *stop || *force || is_selected(), false),
+        _ => return Ok(true),
     };
-    let Some(project) = (targets.len() > 1).then(current_if_readable).flatten() else { return Ok(()) };
+    let is_named = |project: &Outline| targets.iter().any(|name| project.services.contains_key(name));
+    let Some(project) = current_if_readable().filter(is_named) else { return Ok(true) };
     let (_, listed) = list_services(options).await?;
     let is_known = |name: &str| {
         listed.iter().any(|view| match &view.container {
@@ -101,13 +107,49 @@ async fn skip_undeployed(command: &mut Command, options: &ConnectOptions) -> Res
             None => view.id.name.as_str() == name || view.id.stack.as_str() == name,
         })
     };
-    let (skipped, kept): (Vec<String>, Vec<String>) =
-        targets.iter().cloned().partition(|name| project.services.contains_key(name) && !is_known(name));
-    if !skipped.is_empty() && !kept.is_empty() {
-        notice::note(&format!("not deployed, and therefore skipped: {}", skipped.join(", ")));
-        *targets = kept;
+    let (mut kept, mut skipped) = (Vec::new(), Vec::new());
+    for name in targets.iter() {
+        let is_project = name == project.name.as_str();
+        if !project.services.contains_key(name) {
+            kept.push(name.clone());
+        } else if is_project && means_service {
+            let id = format!("{name}/{name}");
+            match listed.iter().any(|view| view.id.to_string() == id) {
+                true => kept.push(id),
+                false => skipped.push(name.clone()),
+            }
+        } else if is_project || is_known(name) {
+            kept.push(name.clone());
+        } else {
+            skipped.push(name.clone());
+        }
     }
-    Ok(())
+    if kept.is_empty() && needs_target {
+        return Ok(true);
+    }
+    if !skipped.is_empty() {
+        note_skipped(&skipped.join(", "));
+    }
+    *targets = kept;
+    Ok(!targets.is_empty())
+}
+
+/// Turns the failed lookup of a service that the project's file has into `None`, because Compose shows nothing for it.
+pub(crate) fn ignore_undeployed<T>(target: &str, lookup: Result<T, impl Into<Error>>) -> Result<Option<T>, Error> {
+    let has_service = |project: Outline| {
+        project.services.contains_key(target.strip_prefix(&format!("{}/", project.name)).unwrap_or(target))
+    };
+    match lookup.map_err(Into::into) {
+        Err(Error::NotFound(_)) if current_if_readable().is_some_and(has_service) => {
+            note_skipped(target);
+            Ok(None)
+        }
+        lookup => lookup.map(Some),
+    }
+}
+
+fn note_skipped(services: &str) {
+    notice::note(&format!("not deployed, and therefore skipped: {services}"));
 }
 
 /// A script is only warned if the command moves a tag, or changes nothing, like a nightly backup of all stacks.
@@ -265,6 +307,9 @@ async fn qualify(command: &mut Command, options: &ConnectOptions) -> Result<BTre
             (Meaning::Own(id), _) if count > 1 || container.is_some() => *name = format!("{}/{name}", id.stack),
             // `run` takes a service that is not deployed from the file.
             (Meaning::NotDeployed { stack, .. }, _) if is_run => *name = format!("{stack}/{name}"),
+            (Meaning::NotDeployed { stack, .. }, _) if access == Read && is_selected() => {
+                *name = format!("{stack}/{name}");
+            }
             (Meaning::NotDeployed { .. }, Some(container)) => *name = container.id.to_string(),
             (Meaning::NotDeployed { other, .. }, None) if is_stack && count == 1 && other.stack.as_str() == *name => {}
             (Meaning::NotDeployed { other, .. }, None) => {
@@ -320,7 +365,9 @@ async fn add_default(command: &mut Command, options: &ConnectOptions) -> Result<
             let filter = format!("stack={}", stack_or_current(None)?);
             args.listing.filter.push(filter.parse().map_err(|help: &str| Error::Usage(help.to_owned()))?);
         }
-        Command::Stats(Stats { targets, nodes: false, .. }) if is_selected() && targets.is_empty() => {
+        Command::Stats(Stats { targets, nodes: false, .. }) | Command::Image(Image::Ls { targets, .. })
+            if is_selected() && targets.is_empty() =>
+        {
             targets.push(default().await?);
         }
         Command::Events(Events { target: target @ None, .. }) if is_selected() => *target = Some(default().await?),
@@ -383,6 +430,7 @@ fn targets(command: &mut Command) -> (Vec<&mut String>, Access) {
     match command {
         Command::Logs(Logs { targets, .. })
         | Command::Top(Top { targets, .. })
+        | Command::Image(Image::Ls { targets, .. })
         | Command::Stats(Stats { targets, nodes: false, .. }) => (targets.iter_mut().collect(), Read),
         Command::Ps(Ps { target, .. })
         | Command::Events(Events { target, .. })

@@ -61,6 +61,20 @@ impl<'a> Project<'a> {
         output.stdout
     }
 
+    /// Runs a shell script, in which `$RCTL` is the cluster's rctl.
+    #[track_caller]
+    fn script(&self, script: &str) -> Output {
+        let rctl = self.command("--color=never");
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", script]).current_dir(self.directory.path());
+        let words = Vec::from_iter(std::iter::once(rctl.get_program()).chain(rctl.get_args()));
+        shell.env("RCTL", words.join(" ".as_ref()));
+        shell.envs(rctl.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        let output = Output::from(shell.output().expect("sh"));
+        assert_eq!(output.code, 0, "{script}: {output:?}");
+        output
+    }
+
     fn on_terminal(&self, line: &str) -> Terminal {
         Terminal::start(self.command(line), 24, 80)
     }
@@ -113,17 +127,6 @@ fn names_mean_the_services_of_the_project() {
     shell.until("# ");
     shell.type_in(b"exit 7\n");
     assert_eq!(shell.rctl.code(), Some(7));
-    let with_input = |line| {
-        Output::from(
-            blog.command(line)
-                .stdin(fs::File::open(blog.directory.path().join("compose.yaml")).expect("there"))
-                .output()
-                .expect("rctl"),
-        )
-    };
-    let ignored = with_input("exec db cat");
-    assert!(ignored.stdout.is_empty() && ignored.stderr.contains("standard input is ignored"), "{ignored:?}");
-    assert_eq!(with_input("exec -T db cat").stdout, compose("blog"));
 
     blog.ok("kill db");
     let warnings = blog.ok("events --filter container=db --filter event=warn");

@@ -22,7 +22,10 @@ use roster_model::{report::ServiceView, time::Timestamp};
 use roster_proto::wire::{self, log_batch::Run, log_line::Stream, logs_request::Attempts};
 
 use self::unfinished::{Place, Unfinished};
-use crate::cli::{Logs, Moment};
+use crate::{
+    cli::{Logs, Moment},
+    project::targets::ignore_undeployed,
+};
 
 /// Whether the filter selects one task or one plain container, whose lines need no prefix. Also explains why a service
 /// without replicas has no new lines.
@@ -65,7 +68,8 @@ pub(crate) async fn run(args: Logs, client: &mut Client) -> Result<Outcome, Erro
                 LogReader::open(client.clone(), wire::LogsRequest { filter: Some(filter), removed, ..request.clone() });
             async move { Ok((reader.await?, removed)) }
         };
-        let (filter, (reader, is_removed)) = lookup::existing_or_removed(lookup::readings(target), open).await?;
+        let opened = lookup::existing_or_removed(lookup::readings(target), open).await;
+        let Some((filter, (reader, is_removed))) = ignore_undeployed(target, opened)? else { continue };
         prefixed |= if is_removed { filter.task.is_none() } else { !is_one_container(client, target, &filter).await? };
         readers.push(reader);
     }

@@ -3,7 +3,7 @@
 use roster_client::{Client, all, diagnosis, lookup, now, owners};
 use roster_ctl_common::{
     error::{Error, Outcome},
-    notice, screen,
+    notice, project, screen,
     text::{self, clean},
 };
 use roster_model::{
@@ -21,6 +21,7 @@ use crate::{
     cli::Ps,
     console::listing::{note_if_empty, print_listing, users},
     nodes::{fault_warnings, node_problems::problems_behind},
+    project::targets::ignore_undeployed,
     render::{self, list, rollout},
 };
 
@@ -28,7 +29,7 @@ pub(crate) async fn tasks(mut args: Ps, client: &mut Client) -> Result<Outcome, 
     let filters: Result<Vec<_>, _> = args.listing.filter.iter().map(|filter| filter.for_tasks()).collect();
     args.listing.filter = filters.map_err(Error::Usage)?.concat();
     let readings = args.target.as_deref().map_or_else(|| vec![wire::Filter::default()], lookup::readings);
-    let (filter, answer) =
+    let found =
         lookup::first_that_exists(readings, |filter| {
             let client = client.clone();
             let filter = wire::Filter { node: args.node.clone(), ..filter };
@@ -36,8 +37,21 @@ pub(crate) async fn tasks(mut args: Ps, client: &mut Client) -> Result<Outcome, 
                 roster_client::tasks(&client, wire::ListTasksRequest { filter: Some(filter), all: args.all }).await
             }
         })
-        .await?;
+        .await;
+    let (filter, answer) = match &args.target {
+        Some(target) if args.listing.quiet || project::is_selected() => match ignore_undeployed(target, found)? {
+            Some(found) => found,
+            None => return Ok(Outcome::Done),
+        },
+        _ => found?,
+    };
     let mut tasks: Vec<Task> = all(answer.tasks)?;
+    if args.listing.quiet && !args.all && !args.listing.filter.iter().any(|filter| filter.selects_by("state")) {
+        match project::is_selected() {
+            true => tasks.retain(|task| !task.status.state.is_terminal()),
+            false => note_difference_from_compose(&args, &tasks),
+        }
+    }
     let needs_services = args.listing.is_for_people() || tasks.iter().any(|task| task.container.is_some());
     let services = if needs_services { matching_services(client, filter).await? } else { Vec::new() };
     let creators =
@@ -82,6 +96,21 @@ pub(crate) async fn tasks(mut args: Ps, client: &mut Client) -> Result<Outcome, 
         }
     }
     Ok(Outcome::Done)
+}
+
+/// In a project, a script that was written for Compose expects `ps -q` to list only that project's running containers.
+fn note_difference_from_compose(args: &Ps, tasks: &[Task]) {
+    let Some(project) = project::current_if_readable().filter(|_| args.listing.filter.is_empty()) else { return };
+    let is_unexpected = |task: &Task| match task.service.stack == project.name {
+        true => task.status.state.is_terminal(),
+        false => args.target.is_none(),
+    };
+    if tasks.iter().any(is_unexpected) {
+        notice::note(&format!(
+            "this includes other stacks or tasks that have ended; `rctl -p {} ps -q` omits them",
+            project.name
+        ));
+    }
 }
 
 async fn matching_services(client: &Client, filter: wire::Filter) -> Result<Vec<ServiceView>, Error> {

@@ -5,6 +5,7 @@
 //! which is what `rctl attach` and `rctl logs` are for.
 
 mod edited_sources;
+mod file_settings;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -45,10 +46,10 @@ pub(crate) async fn run(mut args: Run, options: &ConnectOptions) -> Result<Outco
     if !args.detach {
         streams::must_be_at_terminal(streams.tty, streams.input)?;
     }
-    let request = request(&args)?;
+    let mut request = request(&args)?;
     let transport = roster_client::connected(options).await?;
     let mut client = roster_client::control_over(transport.clone());
-    let sources = edited_sources::prepare(&mut args, &mut client, options).await?.map(Into::into);
+    let sources = edited_sources::prepare(&mut args, &mut request, &mut client, options).await?.map(Into::into);
     let is_service = is_service(&client, &args.service).await?;
     if !args.detach {
         streams = streams.with_defaults(async { is_service }).await;

@@ -7,7 +7,13 @@ use roster_views::version::{Controller, Leader, Versions};
 
 use crate::cli::Version;
 
+/// The release of Docker Compose that the tests compare rctl with.
+const COMPOSE_VERSION: &str = "5.5.1";
+
 pub(crate) async fn run(args: Version, options: &ConnectOptions) -> Result<Outcome, Error> {
+    if args.short {
+        return roster_ctl_common::output::write_out(&format!("{COMPOSE_VERSION}\n")).map(|()| Outcome::Done);
+    }
     let mut versions = Versions { rctl: env!("CARGO_PKG_VERSION"), controller: None, leader: None };
     if !args.client {
         let answer = roster_client::control(options).await?.version(wire::VersionRequest {}).await?.into_inner();

@@ -4,12 +4,14 @@ mod archive;
 pub(crate) mod library;
 mod load;
 
-use roster_client::{Client, ConnectOptions, all, now};
+use std::collections::BTreeSet;
+
+use roster_client::{Client, ConnectOptions, all, lookup, now};
 use roster_ctl_common::{
     error::{Error, Outcome},
     output::write_out,
 };
-use roster_model::report::ImageInfo;
+use roster_model::report::{ImageInfo, ServiceView};
 use roster_proto::wire;
 use roster_views::image::ImageView;
 
@@ -18,6 +20,7 @@ use crate::{
     cli::{Image, Shape},
     console::{failures::Failures, listing::print_listing},
     images::registry::for_image,
+    project::targets::ignore_undeployed,
     render::list,
 };
 
@@ -52,9 +55,13 @@ pub(crate) async fn run(args: Image, client: &mut Client, options: &ConnectOptio
                 write_out(&format!("pulled {reference} on {}\n", image.node))?;
             }
         }
-        Image::Ls { nodes, listing } => {
+        Image::Ls { targets, nodes, listing } => {
             let request = wire::ListImagesRequest { nodes: nodes.nodes };
-            let images: Vec<ImageInfo> = all(client.list_images(request).await?.into_inner().images)?;
+            let mut images: Vec<ImageInfo> = all(client.list_images(request).await?.into_inner().images)?;
+            if !targets.is_empty() {
+                let used = find_used_images(&targets, client, options).await?;
+                images.retain(|image| used.contains(&image.id));
+            }
             print_listing(
                 &listing,
                 images,
@@ -65,6 +72,33 @@ pub(crate) async fn run(args: Image, client: &mut Client, options: &ConnectOptio
         Image::Rm { references, nodes } => return remove(references, &nodes.nodes, client).await,
     }
     Ok(Outcome::Done)
+}
+
+/// The IDs of the images of these services and stacks. An image that no node has yet is omitted.
+async fn find_used_images(
+    targets: &[String],
+    client: &Client,
+    options: &ConnectOptions,
+) -> Result<BTreeSet<String>, Error> {
+    let mut references = BTreeSet::new();
+    for target in targets {
+        let list = |filter| {
+            roster_client::services(client, wire::ListServicesRequest { filter: Some(filter), containers: false })
+        };
+        let found = lookup::first_that_exists(lookup::readings(target), list).await;
+        if let Some((_, listed)) = ignore_undeployed(target, found)? {
+            references.extend(all::<_, ServiceView>(listed.services)?.into_iter().map(|view| view.spec.task.image));
+        }
+    }
+    let mut ids = BTreeSet::new();
+    for reference in references {
+        match library::details(reference, None, options).await {
+            Ok((image, ..)) => _ = ids.insert(image.id),
+            Err(Error::NotFound(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(ids)
 }
 
 async fn remove(references: Vec<String>, nodes: &[String], client: &mut Client) -> Result<Outcome, Error> {

@@ -73,10 +73,8 @@ pub(crate) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, E
         }
     }
     let stacks: Vec<String> = to_remove.iter().filter_map(ToRemove::stack).map(str::to_owned).collect();
-    if args.volumes && stacks.len() < to_remove.len() {
-        let text = "--volumes works only with whole stacks: `rctl rm -v STACK/` removes one with its volumes, and \
-                    `rctl volume rm` other volumes";
-        return Err(Error::Usage(text.to_owned()));
+    if args.volumes && !args.stop {
+        refuse_running(&to_remove, &services)?;
     }
     if args.volumes && !stacks.is_empty() {
         refuse_moving(&stacks, options).await?;
@@ -126,12 +124,33 @@ pub(crate) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, E
     let ending = converge::wait(client, goal, args.waiting, false).await?;
     if args.volumes && matches!(ending, Outcome::Done) {
         let client = &mut roster_client::volumes(options).await?;
-        for stack in stacks {
+        for stack in &stacks {
             let volumes = volume_list::listed(client, Vec::new(), false).await?;
-            remove_volumes(client, volumes, &stack, &gone).await?;
+            remove_volumes(client, volumes, stack, &gone).await?;
         }
+        gone.retain(|id| !stacks.iter().any(|stack| stack == id.stack.as_str()));
+        remove_anonymous_volumes(client, &gone).await?;
     }
     Ok(ending)
+}
+
+/// Compose's `rm -v` leaves a running service alone, so a script does not expect to lose its data.
+fn refuse_running(to_remove: &[ToRemove], services: &[ServiceView]) -> Result<(), Error> {
+    let is_named =
+        |id: String| to_remove.iter().any(|target| matches!(target, ToRemove::Service(named) if *named == id));
+    match services.iter().find(|view| view.finished < view.wanted && is_named(view.id.to_string())) {
+        Some(ServiceView { id, .. }) => Err(Error::Usage(format!(
+            "{id} is not stopped, so nothing was removed: add --stop to remove it with its anonymous volumes"
+        ))),
+        None => Ok(()),
+    }
+}
+
+async fn remove_anonymous_volumes(client: &mut Volumes, services: &BTreeSet<ServiceId>) -> Result<(), Error> {
+    let mut volumes = volume_list::listed(client, Vec::new(), false).await?;
+    volumes.retain(|volume| volume.copy.is_none() && volume.name.possible_owners().any(|id| services.contains(&id)));
+    let names = Vec::from_iter(volumes.into_iter().map(|volume| volume.name.into()));
+    if names.is_empty() { Ok(()) } else { volume_removal::remove(client, names, false).await }
 }
 
 fn warn_of_removed_metrics(services: &[ServiceView], removed: &BTreeSet<ServiceId>) {

@@ -1,16 +1,22 @@
 //! Decides whether a program gets rctl's standard input and a terminal.
 //!
-//! For a service, Compose attaches both by default. Scripts rely on rctl not reading their input, so that default applies
-//! only on a terminal.
+//! For a service, Compose attaches both by default. Scripts rely on rctl not reading their own input, as in `while read`,
+//! so a script's input is passed on only if it is meant for this command.
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io::{self, IsTerminal, Seek},
-    os::{fd::AsFd, unix::fs::FileTypeExt},
+    os::{
+        fd::AsFd,
+        unix::{
+            fs::{FileTypeExt, MetadataExt},
+            process::parent_id,
+        },
+    },
 };
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use roster_ctl_common::{error::Error, notice, terminal};
+use roster_ctl_common::{error::Error, notice, project, terminal};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Streams {
@@ -36,11 +42,14 @@ impl Streams {
         }
         let input = input().unwrap_or(Input::Empty);
         let is_interactive = input == Input::Terminal && io::stdout().is_terminal();
-        if (is_interactive || input == Input::UnreadFile)
-            && !self.tty
-            && (terminal::is_attended() || terminal::is_in_foreground(io::stdout()))
-            && is_service.await
-        {
+        let is_attended = terminal::is_attended() || terminal::is_in_foreground(io::stdout());
+        let is_for_program = match input {
+            Input::Empty => false,
+            Input::Terminal => is_interactive && is_attended,
+            Input::UnreadFile if is_attended => true,
+            Input::UnreadFile | Input::Shared => project::is_selected() || has_own_input().unwrap_or(false),
+        };
+        if is_for_program && !self.tty && is_service.await {
             return Self { input: true, tty: is_interactive };
         }
         if matches!(input, Input::UnreadFile | Input::Shared) {
@@ -67,6 +76,13 @@ fn input() -> io::Result<Input> {
     poll(&mut polled, PollTimeout::ZERO)?;
     let is_stream = metadata.file_type().is_fifo() || metadata.file_type().is_socket();
     Ok(if is_stream && polled[0].revents() != Some(PollFlags::POLLHUP) { Input::Shared } else { Input::Empty })
+}
+
+/// Whether standard input differs from the parent process's, as in `cat dump.sql | rctl exec`. Fails without `/proc`, as
+/// on macOS, and if the parent belongs to another user.
+fn has_own_input() -> io::Result<bool> {
+    let (own, parent) = (fs::metadata("/proc/self/fd/0")?, fs::metadata(format!("/proc/{}/fd/0", parent_id()))?);
+    Ok((own.dev(), own.ino()) != (parent.dev(), parent.ino()))
 }
 
 /// `-it` requires that rctl's own stdin is a terminal.

@@ -1,6 +1,6 @@
 //! The commands of wrapper scripts and Makefiles that were written for Docker Compose.
 
-use roster_tests::cluster::Cluster;
+use roster_tests::{cluster::Cluster, wait};
 
 use super::{IDLE, Project};
 
@@ -99,8 +99,10 @@ fn one_apply_delivers_the_change_of_a_base_and_down_spares_the_images_of_others(
     let images = || ["shop-app", "localhost/base", "roster-hello"].map(exists);
     project.ok("down --rmi local");
     assert_eq!(images(), [false, true, true]);
+    assert_eq!(project.ok("images -q --filter names=shop-app"), "", "the earlier builds are removed too");
     project.ok("down --rmi all");
     assert_eq!(images(), [false, false, true]);
+    assert_eq!(project.ok("images -q --filter names=localhost/base"), "");
     other.ok("down");
     cluster.down();
 }
@@ -172,5 +174,129 @@ fn a_service_that_is_not_deployed_means_no_other_stack_or_image() {
     assert_eq!(project.ok("services -q"), "redis/store\nshop/tool\n");
     project.ok("down");
     other.ok("down");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_service_gets_the_input_that_is_meant_for_its_command() {
+    let cluster = Cluster::start();
+    let project = Project::new(&cluster, &format!("name: shop\nservices: {{db: {{image: roster-hello, {IDLE}}}}}"));
+    project.write("lines", "1\n2\n");
+    project.ok("up");
+    for script in [
+        "cat lines | $RCTL exec db cat",
+        "cat lines | $RCTL run --rm db cat",
+        "cat lines | { $RCTL exec -T db cat; true; }",
+        "cat lines | { $RCTL -f compose.yaml exec db cat; true; }",
+    ] {
+        assert_eq!(project.script(script).stdout, "1\n2\n", "{script}");
+    }
+    let each_line = "while read line; do $RCTL exec db cat; echo line $line; done";
+    for script in [format!("cat lines | {each_line}"), format!("{each_line} < lines")] {
+        let looped = project.script(&script);
+        assert!(looped.stdout == "line 1\nline 2\n" && looped.stderr.contains("input is ignored"), "{looped:?}");
+    }
+    project.ok("down");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn rm_with_volumes_removes_only_the_anonymous_ones_of_a_service() {
+    let cluster = Cluster::start();
+    let service = format!("{{image: roster-hello, {IDLE}, volumes: [/cache, 'data:/data']}}");
+    let compose = |services: &str| format!("name: shop\nservices: {{{services}}}\nvolumes: {{data: {{}}}}");
+    let project = Project::new(&cluster, &compose(&format!("shop: {service}, web: {service}, db: {service}")));
+    let volumes = || {
+        let names = project.ok("volume ls -q");
+        Vec::from_iter(names.lines().map(|name| name.split('.').next().unwrap())).join(" ")
+    };
+    project.ok("up");
+    let refused = project.rctl("rm -fv web");
+    assert!(refused.code == 1 && refused.stderr.contains("shop/web is not stopped"), "{refused:?}");
+    project.ok("rm -fsv web");
+    assert_eq!(volumes(), "_shop_db _shop_shop shop_data");
+    project.ok("stop web db");
+    project.ok("rm -fv");
+    assert_eq!(volumes(), "_shop_shop shop_data");
+    // The stack now has the name of its only service, and then it has no service.
+    for line in ["rm -fsv shop", "rm -fsv shop web", "stop web"] {
+        project.ok(line);
+        assert_eq!([project.ok("services -q"), volumes()], ["", "shop_data"], "{line}");
+    }
+    project.ok("rm -v shop");
+    assert_eq!(volumes(), "");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn lists_and_logs_cover_what_compose_would_show() {
+    let cluster = Cluster::start();
+    let other = Project::new(&cluster, &format!("name: other\nservices: {{db: {{image: roster-hello, {IDLE}}}}}"));
+    other.ok("up");
+    let project = Project::new(
+        &cluster,
+        &format!(
+            "name: shop\nservices:\n  web: {{build: {{dockerfile_inline: \"FROM roster-hello\\nENV A=1\"}}, {IDLE}}}\n  \
+             job: {{image: roster-hello, command: echo done, restart: 'no'}}\n  \
+             db: {{image: roster-hello}}\n  tool: {{image: roster-hello, profiles: [tools]}}\n"
+        ),
+    );
+    project.ok("up web job");
+    let count = |line: &str| project.ok(line).lines().count();
+    wait::until("the job to end", || if count("-p shop ps -q job") == 0 { Ok(()) } else { Err("it runs") });
+    let lines = ["-p shop ps -q", "-p shop ps -aq", "-p shop ps -q -f status=exited", "-p shop ps -q db", "ps -q tool"];
+    assert_eq!(lines.map(count), [1, 2, 1, 0, 0]);
+    let all = project.rctl("ps -q");
+    assert!(all.stdout.lines().count() == 3 && all.stderr.contains("`rctl -p shop ps -q`"), "{all:?}");
+
+    assert!(project.ok("logs tool job").contains("| done"));
+    assert_eq!(project.ok("-p shop logs -f db tool"), "");
+
+    assert_eq!(project.ok("images -q web"), project.ok("image inspect shop-web --format {{.Id}}"));
+    assert_eq!(["images -q job tool", "-p shop images -q", "-p other images -q"].map(count), [1, 2, 1]);
+    for line in ["ps -q typo", "logs job typo", "images typo"] {
+        assert_eq!(project.rctl(line).code, 1, "{line}");
+    }
+    assert!(project.ok("version --short").starts_with("5."));
+    project.ok("down");
+    other.ok("down");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn run_uses_the_settings_of_the_file_or_says_that_it_does_not() {
+    let cluster = Cluster::start();
+    let project = Project::new(
+        &cluster,
+        &format!(
+            "name: shop\nservices:\n  web: &web {{image: roster-hello, {IDLE}, environment: {{MODE: $MODE}}, \
+             volumes: ['./site:/site:ro', 'data:/data'], secrets: [key]}}\n  tool: {{<<: *web, profiles: [tools]}}\n  \
+             roster-hello: {{image: roster-hello, environment: {{MODE: service}}, command: env}}\n\
+             volumes: {{data: {{}}}}\nsecrets: {{key: {{file: site}}}}\n"
+        ),
+    );
+    project.write("site", "text");
+    project.write(".env", "MODE=old");
+    project.ok("up web");
+    let run = |line: &str| {
+        let output = project.rctl(line);
+        assert_eq!(output.code, 0, "{line}: {output:?}");
+        let differences = output.stderr.split_once("differ from the file in: ").and_then(|(_, it)| it.split_once(';'));
+        [values(&output.stdout, ["MODE"])[0], differences.map_or("", |(keys, _)| keys)].map(str::to_owned)
+    };
+    assert_eq!(run("run --rm web env"), ["old", ""]);
+    assert_eq!(run("run --rm --pull=never tool env"), ["old", ""]);
+    project.write(".env", "MODE=new");
+    assert_eq!(run("run --rm web env"), ["old", "environment"]);
+    assert_eq!(run("-f compose.yaml run --rm web env"), ["new", ""]);
+    assert_eq!(run("-f compose.yaml run --rm -e MODE=own web env"), ["own", ""]);
+    assert_eq!(run("run --rm tool env"), ["new", ""]);
+    assert_eq!(values(&project.ok("exec web env"), ["MODE"]), ["old"]);
+    assert_eq!(run("run --rm --no-deps roster-hello"), ["service", ""]);
+    project.ok("down -v");
     cluster.down();
 }

@@ -41,7 +41,7 @@ pub(super) async fn tag(reference: String, name: String, options: &ConnectOption
     Ok(())
 }
 
-async fn details(
+pub(super) async fn details(
     reference: String,
     node: Option<String>,
     options: &ConnectOptions,

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use roster_client::{ConnectOptions, owners};
+use roster_client::{Client, ConnectOptions, all, owners};
 use roster_ctl_common::{error::Error, notice, output::write_out, service_list};
-use roster_model::image::ImageName;
+use roster_model::{image::ImageName, report::ImageInfo};
 use roster_proto::wire;
 use tonic::Code;
 
@@ -35,6 +35,8 @@ pub(super) async fn remove_unused(images: BTreeSet<String>, options: &ConnectOpt
     }
     let mut client = roster_client::control(options).await?;
     let remaining = service_list::listed(&client, true).await?;
+    let stored: Vec<ImageInfo> =
+        all(client.list_images(wire::ListImagesRequest::default()).await?.into_inner().images)?;
     for reference in images {
         if let Some(user) = remaining.iter().find(|view| tag(&view.spec.task.image) == tag(&reference)) {
             let name =
@@ -47,16 +49,42 @@ pub(super) async fn remove_unused(images: BTreeSet<String>, options: &ConnectOpt
             notice::note(&format!("the image {reference} is kept: {warning}"));
             continue;
         }
-        match client.remove_image(wire::RemoveImageRequest { reference: reference.clone(), nodes: Vec::new() }).await {
-            Ok(_) => write_out(&format!("removed the image {reference}\n"))?,
-            Err(status) if status.code() == Code::NotFound => {}
-            Err(status) if status.code() == Code::FailedPrecondition => {
-                notice::note(&format!("the image {reference} is kept: {}", status.message()));
+        remove(&mut client, &reference).await?;
+        // An earlier build has no tag, so it may be what a service with another tag would roll back to.
+        if remaining.iter().all(|view| repository(&view.spec.task.image) != repository(&reference)) {
+            for build in earlier_builds(&reference, &stored) {
+                remove(&mut client, build).await?;
             }
-            Err(status) => return Err(status.into()),
         }
     }
     Ok(())
+}
+
+/// The names of the builds of this repository that have lost their tag to a later one. Such a name has the image's own ID as its digest.
+fn earlier_builds<'a>(reference: &str, stored: &'a [ImageInfo]) -> BTreeSet<&'a str> {
+    let mut builds = BTreeSet::new();
+    for image in stored {
+        let is_build =
+            |name: &&String| name.ends_with(&format!("@{}", image.id)) && repository(name) == repository(reference);
+        builds.extend(image.names.iter().filter(is_build).map(String::as_str));
+    }
+    builds
+}
+
+async fn remove(client: &mut Client, reference: &str) -> Result<(), Error> {
+    match client.remove_image(wire::RemoveImageRequest { reference: reference.to_owned(), nodes: Vec::new() }).await {
+        Ok(_) => write_out(&format!("removed the image {reference}\n"))?,
+        Err(status) if status.code() == Code::NotFound => {}
+        Err(status) if status.code() == Code::FailedPrecondition => {
+            notice::note(&format!("the image {reference} is kept: {}", status.message()));
+        }
+        Err(status) => return Err(status.into()),
+    }
+    Ok(())
+}
+
+fn repository(image: &str) -> &str {
+    ImageName::split(image).short_path()
 }
 
 /// The name and tag of an image that may be pinned to a digest.
