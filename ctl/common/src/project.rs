@@ -43,6 +43,14 @@ pub fn current_if_readable() -> Option<Outline> {
     current().ok().flatten()
 }
 
+/// Whether the target, such as `web`, `web.2` or `shop/web`, names a service of the project's file.
+pub fn has_service(target: &str) -> bool {
+    current_if_readable().is_some_and(|project| {
+        let name = target.strip_prefix(&format!("{}/", project.name)).unwrap_or(target);
+        project.services.contains_key(service_name(name))
+    })
+}
+
 /// As in Compose, naming a service activates its profiles.
 pub fn load(files: &[PathBuf], mut options: Options, services: &[String]) -> Result<Loaded, Error> {
     if !services.is_empty()

@@ -45,9 +45,9 @@ TARGET is a service (its first running replica), a replica (web.2) or a task id.
 environment, user, limits and security settings. Signals and terminal resizes are forwarded; a third Ctrl-C in a row \
 kills a program that does not react.
 
-On a terminal, a service gets -it by default. It also gets a pipe or a file that is redirected to this command. Input \
-that rctl inherits from a script, as in a `while read` loop, needs -i, unless -f, -p or --project-directory precedes \
-the command. On macOS, all input in a script counts as inherited.
+On a terminal, a service gets -it by default. On Linux, a service of the project also gets a pipe or a file that is \
+redirected to this command. Other input, such as that of a `while read` loop, needs -i, unless -f, -p or \
+--project-directory precedes the command.
 
 If the connection breaks or rctl exits, the program and its children are killed. To keep it running, press the detach \
 keys (ctrl-p, then ctrl-q) or start it with -d; its output is then discarded.

@@ -16,7 +16,7 @@ use roster_compose::outline::{self, Outline};
 use roster_ctl_common::{
     error::Error,
     notice,
-    project::{compose_options, current, current_if_readable, is_selected, service_name},
+    project::{compose_options, current, current_if_readable, has_service, is_selected, service_name},
     service_list,
 };
 use roster_model::{
@@ -136,11 +136,8 @@ async fn skip_undeployed(command: &mut Command, options: &ConnectOptions) -> Res
 
 /// Turns the failed lookup of a service that the project's file has into `None`, because Compose shows nothing for it.
 pub(crate) fn ignore_undeployed<T>(target: &str, lookup: Result<T, impl Into<Error>>) -> Result<Option<T>, Error> {
-    let has_service = |project: Outline| {
-        project.services.contains_key(target.strip_prefix(&format!("{}/", project.name)).unwrap_or(target))
-    };
     match lookup.map_err(Into::into) {
-        Err(Error::NotFound(_)) if current_if_readable().is_some_and(has_service) => {
+        Err(Error::NotFound(_)) if service_name(target) == target && has_service(target) => {
             note_skipped(target);
             Ok(None)
         }

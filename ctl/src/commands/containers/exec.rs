@@ -28,7 +28,9 @@ pub(crate) async fn run(args: Exec, options: &ConnectOptions) -> Result<Outcome,
     let is_service = async || plain::find(&control, &target).await.is_err();
     let Streams { input, tty: terminal } = match detach {
         true => Streams { input: false, tty: inside.tty },
-        false => Streams { input: inside.interactive || no_tty, tty: inside.tty }.with_defaults(is_service()).await,
+        false => {
+            Streams { input: inside.interactive || no_tty, tty: inside.tty }.with_defaults(&target, is_service()).await
+        }
     };
     must_be_at_terminal(terminal, input)?;
     let has_bare_name = inside.env.iter().any(|variable| !variable.contains('='));

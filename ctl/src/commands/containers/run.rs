@@ -52,7 +52,7 @@ pub(crate) async fn run(mut args: Run, options: &ConnectOptions) -> Result<Outco
     let sources = edited_sources::prepare(&mut args, &mut request, &mut client, options).await?.map(Into::into);
     let is_service = is_service(&client, &args.service).await?;
     if !args.detach {
-        streams = streams.with_defaults(async { is_service }).await;
+        streams = streams.with_defaults(&args.service, async { is_service }).await;
     }
     let Streams { input, tty } = streams;
     (args.process.interactive, args.process.tty) = (input, tty);

@@ -1,7 +1,7 @@
 //! Decides whether a program gets rctl's standard input and a terminal.
 //!
 //! For a service, Compose attaches both by default. Scripts rely on rctl not reading their own input, as in `while read`,
-//! so a script's input is passed on only if it is meant for this command.
+//! so a script's input is passed on only if it is meant for this command, and the service is the project's.
 
 use std::{
     fs::{self, File},
@@ -36,7 +36,7 @@ enum Input {
 
 impl Streams {
     /// Adds the defaults to what the flags ask for, and says if input is then ignored.
-    pub(crate) async fn with_defaults(self, is_service: impl Future<Output = bool>) -> Self {
+    pub(crate) async fn with_defaults(self, target: &str, is_service: impl Future<Output = bool>) -> Self {
         if self.input {
             return self;
         }
@@ -47,7 +47,9 @@ impl Streams {
             Input::Empty => false,
             Input::Terminal => is_interactive && is_attended,
             Input::UnreadFile if is_attended => true,
-            Input::UnreadFile | Input::Shared => project::is_selected() || has_own_input().unwrap_or(false),
+            Input::UnreadFile | Input::Shared => {
+                project::is_selected() || has_own_input().unwrap_or(false) && project::has_service(target)
+            }
         };
         if is_for_program && !self.tty && is_service.await {
             return Self { input: true, tty: is_interactive };
