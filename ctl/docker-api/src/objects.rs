@@ -224,6 +224,18 @@ impl Container {
         }
     }
 
+    /// Whether `name` is `shop_web.2`, the ID that `rctl ps -q` prints, or the service's `container_name`.
+    fn is_replica_called(&self, name: &str) -> bool {
+        let Some(task) = self.task().filter(|_| !self.is_plain()) else { return false };
+        // The spec stores `container_name` only as an alias of a single replica on all its networks.
+        let networks = &self.spec().networks;
+        let is_container_name = self.service.spec.max_replicas() == Some(1)
+            && self.service.one_off.is_none()
+            && !networks.is_empty()
+            && networks.iter().all(|connection| connection.aliases.contains(name));
+        slot_name(task) == name || task.id.as_str() == name || is_container_name
+    }
+
     /// The image as the user named it.
     pub(crate) fn image(&self) -> &str {
         self.service.container.as_ref().map_or(&self.spec().image, |container| &container.image)
@@ -318,15 +330,20 @@ impl Snapshot {
         self.services.values().flat_map(Service::containers).filter(|container| !container.is_removed())
     }
 
-    /// Also finds a replica's current container by `shop_web.2`.
+    /// Also finds a replica by its other names, and then prefers its running container.
     pub(crate) fn container(&self, given: &str) -> Result<Container> {
         let given = given.strip_prefix('/').unwrap_or(given);
         find("container", given, self.containers(), |container| (container.id().to_owned(), container.name())).or_else(
             |error| {
-                let in_slot = self
-                    .containers()
-                    .filter(|it| !it.is_plain() && it.task().is_some_and(|task| slot_name(task) == given));
-                in_slot.max_by_key(|container| (container.state().is_running(), container.created())).ok_or(error)
+                let called: Vec<Container> = self.containers().filter(|it| it.is_replica_called(given)).collect();
+                // Services of different stacks can have the same alias.
+                if called.iter().any(|container| container.service.id != called[0].service.id) {
+                    return Err(error);
+                }
+                called
+                    .into_iter()
+                    .max_by_key(|container| (container.state().is_running(), container.created()))
+                    .ok_or(error)
             },
         )
     }

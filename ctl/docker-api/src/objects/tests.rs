@@ -1,8 +1,8 @@
 use http::StatusCode;
-use roster_model::spec::NetworkSpec;
+use roster_model::spec::{Connection, NetworkSpec, ServiceSpec};
 
 use super::*;
-use crate::fixtures::{network, node, task, with_tasks};
+use crate::fixtures::{network, node, snapshot, task, view, with_tasks};
 
 #[test]
 fn a_service_is_in_the_stack_of_its_label_only_if_its_name_begins_with_it() {
@@ -36,9 +36,22 @@ fn a_replicas_name_finds_its_running_container() {
     let running = snapshot.container("/shop_web.1").unwrap();
     assert_eq!((running.id(), running.state()), (digest("t2").as_str(), State::Running));
     assert_eq!(running.labels()[NAMESPACE], "shop");
+    assert_eq!(snapshot.container("t2").unwrap().id(), running.id());
     let exited = snapshot.container(&digest("t1")[..12]).unwrap();
     assert_eq!((exited.state(), exited.exit_code()), (State::Exited, 3));
     assert_eq!(snapshot.container("shop_web.2").unwrap_err().message, "No such container: shop_web.2");
+}
+
+#[test]
+fn container_name_finds_only_a_single_replica() {
+    for (replicas, is_found) in [(1, true), (2, false)] {
+        let mut spec = ServiceSpec::of_image("app", replicas);
+        let (network, aliases) = ("shop_default".parse().unwrap(), ["grafana".to_owned()].into());
+        spec.task.networks = vec![Connection { network, aliases, address: None, gateway_priority: 0 }];
+        let snapshot = snapshot(view(&spec), [task("t1", TaskState::Running)]);
+        assert_eq!(snapshot.container("grafana").is_ok(), is_found);
+        assert_eq!(snapshot.container("web").unwrap_err().status, StatusCode::NOT_FOUND);
+    }
 }
 
 #[test]
