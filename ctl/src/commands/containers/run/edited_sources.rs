@@ -114,10 +114,8 @@ fn compare_with_file(
     };
     let Some(file) = loaded.stack.services.get(&id.name) else { return Ok(uses_sources) };
     let is_built = loaded.builds.contains_key(&id.name);
-    // An earlier `run` has deployed the service, with the variables of that command.
-    if has_no_replicas(deployed) && !has_no_replicas(file) {
-        uses_sources |= !file_settings::differing_keys(request, &deployed.task, &file.task).is_empty();
-    }
+    // An earlier `run` has deployed the service, with the variables and the project files of that time.
+    uses_sources |= has_no_replicas(deployed) && !has_no_replicas(file);
     if project::is_selected() {
         uses_sources |= is_built || file_settings::has_other_image(&deployed.task, &file.task);
         file_settings::add_to_request(request, &file.task);
