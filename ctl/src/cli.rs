@@ -197,7 +197,8 @@ Examples:
 
     /// Apply a Compose file and wait, like `docker compose up -d --wait`
     #[command(after_help = "\
-This is `rctl apply`, except that it also waits with -d. It prints no logs: `rctl logs -f` does.
+This is `rctl apply`, except that it also waits with -d. Without -d, it then prints the output of each named SERVICE \
+that has finished. `rctl logs -f` follows the others.
 
 Examples:
   rctl up -d --build
@@ -603,6 +604,9 @@ pub struct Apply {
     /// Also replace the replicas that have not changed
     #[arg(long, conflicts_with = "dry_run")]
     pub force_recreate: bool,
+    /// Leave a service as it is deployed if the file would replace its replicas. --scale still applies to it
+    #[arg(long, conflicts_with_all = ["dry_run", "force_recreate", "prune"])]
+    pub no_recreate: bool,
     /// Ignored: images are always built
     #[arg(long, hide = true, conflicts_with = "no_build")]
     build: bool,
@@ -621,6 +625,9 @@ pub struct Apply {
     /// The output format of --dry-run
     #[arg(short, long, value_enum, requires = "dry_run", value_name = "FORMAT")]
     pub output: Option<Format>,
+    /// Print the output of the named services that have finished.
+    #[arg(skip)]
+    pub prints_finished: bool,
 }
 
 impl Apply {

@@ -104,7 +104,7 @@ fn the_short_help_fits_on_a_screen() {
     assert_eq!(code, Some(0));
     let rows: usize = text.lines().map(|line| line.chars().count().div_ceil(80).max(1)).sum();
     assert!(rows <= 40, "{rows} rows of 80 columns: {text}");
-    assert_eq!(rctl(&[]), (Some(1), String::new(), text.clone()));
+    assert_eq!(rctl(&[]), (Some(0), text.clone(), String::new()));
     assert_eq!(rctl(&["help"]), rctl(&["--help"]));
     insta::assert_snapshot!("short_help", text);
 }

@@ -209,7 +209,6 @@ pub(super) const OPTIONS: &[(&str, &[&str], &str)] = &[
     ),
     ("exec", &["--index"], "name the replica, as in `rctl exec web.2 sh`"),
     ("logs", &["--index"], "name the replica, as in `rctl logs web.2`"),
-    ("logs", &["--no-color"], "use `--color never`"),
     ("run", &["--service-ports"], "a one-off task publishes no ports; `rctl port-forward` reaches it"),
     ("ps", &["--services"], "use `rctl services -q`"),
     ("ps", &["--status"], "use `--filter status=STATE`"),

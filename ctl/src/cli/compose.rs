@@ -37,7 +37,7 @@ impl Project {
 }
 
 #[derive(Debug, Args)]
-#[command(mut_arg("detach", |detach| detach.help("Has no effect: the containers always run in the background")))]
+#[command(mut_arg("detach", |detach| detach.help("Do not print the output of named services that have finished")))]
 pub struct UpStack {
     #[command(flatten)]
     apply: Apply,
@@ -52,6 +52,7 @@ pub struct UpStack {
 impl UpStack {
     pub fn into_apply(self) -> Apply {
         let mut apply = self.apply;
+        apply.prints_finished = !(apply.waiting.detach || apply.wait || apply.quiet);
         apply.wait = true;
         if let Some(seconds) = self.wait_timeout {
             apply.waiting.timeout = Some(Duration::from_secs(seconds.into()));

@@ -154,6 +154,10 @@ fn quiet(command: Command, globals: &[Arg]) -> Command {
 
 /// Like [`clap::Parser::try_parse_from`], but also handles other tools' commands.
 pub fn parse(mut words: Vec<OsString>) -> Result<Cli, Error> {
+    // Scripts check that Compose is installed by running it without a command, which must succeed.
+    if words.len() == 1 {
+        words.push("-h".into());
+    }
     if words.iter().any(|word| word == "run" || word == "create") {
         let grammar = Cli::command();
         let at = command_begins(&grammar, &words);

@@ -100,7 +100,7 @@ pub struct Inspect {
     pub shape: Shape,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct Logs {
     /// Stacks, services, replicas, or task ids or id prefixes, even removed ones [default: the project]
     #[arg(value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
@@ -141,6 +141,9 @@ pub struct Logs {
     /// Do not prefix lines with their replica's name
     #[arg(long)]
     pub no_log_prefix: bool,
+    /// Do not colour the prefixes
+    #[arg(long)]
+    pub no_color: bool,
 }
 
 fn pattern(text: &str) -> Result<String, PatternError> {

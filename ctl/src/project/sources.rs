@@ -44,6 +44,8 @@ pub(crate) struct Sources {
     send_files: bool,
     /// `--prune`
     prune: bool,
+    /// `--scale`
+    pub(crate) scaled: BTreeMap<ServiceName, u32>,
     /// Ask before a stored directory changes.
     pub(crate) confirms_changes: bool,
     /// After [`Self::prepare`]: the variable names to store with the apply, if the file has variables.
@@ -66,7 +68,9 @@ impl Sources {
             sources.loaded.builds.clear();
         }
         for (name, replicas) in &args.scale {
-            override_replicas(&mut sources.loaded, name, *replicas)?;
+            let name = find_service(&sources.loaded, name)?;
+            override_replicas(&mut sources.loaded, &name, *replicas)?;
+            sources.scaled.insert(name, *replicas);
         }
         if let Some(policy) = args.pull {
             override_pull_policies(&mut sources.loaded, policy);
@@ -80,8 +84,16 @@ impl Sources {
         roster_ctl_common::output::warn(&loaded.warnings);
         let named = services.iter().map(|name| find_service(&loaded, name)).collect::<Result<_, _>>()?;
         let selected = reachable(&named, |name| steps(&loaded, name));
-        let unselected = BTreeMap::new();
-        Ok(Self { loaded, selected, unselected, send_files, prune: false, confirms_changes: false, variables: None })
+        Ok(Self {
+            loaded,
+            selected,
+            unselected: BTreeMap::new(),
+            send_files,
+            prune: false,
+            scaled: BTreeMap::new(),
+            confirms_changes: false,
+            variables: None,
+        })
     }
 
     /// Pins the selected services to their images and files. For a plan, nothing is stored under a name.
@@ -133,7 +145,8 @@ impl Sources {
         }
         project.choose_additions(loaded, &mut sent, consent).await?;
         let choices = Choices { unnamed: purpose == Purpose::Plan, hides_cached: true, ..Choices::default() };
-        build_services(&mut loaded.stack, &loaded.builds, &choices, quiet, options).await?;
+        let built = build_services(&mut loaded.stack, &loaded.builds, &choices, quiet, options).await;
+        built.inspect_err(|_| mention_no_build(loaded))?;
         let shown = if quiet {
             Vec::new()
         } else {
@@ -146,6 +159,17 @@ impl Sources {
             project.prepare_directories(&self.wanted(), client).await?;
         }
         Ok(project)
+    }
+
+    /// Empty: all.
+    pub(crate) fn selected(&self) -> &BTreeSet<ServiceName> {
+        &self.selected
+    }
+
+    /// Omits a prepared service from the apply. If `loaded` then has no services, nothing must be applied.
+    pub(crate) fn deselect(&mut self, service: &ServiceName) {
+        self.unselected.extend(self.loaded.stack.services.remove_entry(service));
+        self.selected = self.loaded.stack.services.keys().cloned().collect_set();
     }
 
     pub(crate) fn is_selected(&self, service: &ServiceName) -> bool {
@@ -240,9 +264,23 @@ fn find_service(loaded: &Loaded, name: &str) -> Result<ServiceName, Error> {
     })
 }
 
-fn override_replicas(loaded: &mut Loaded, name: &str, count: u32) -> Result<(), Error> {
-    let name = find_service(loaded, name)?;
-    match loaded.stack.services.get_mut(&name) {
+/// A project that publishes its images often expects them to be pulled, and its build then needs further preparation.
+fn mention_no_build(loaded: &Loaded) {
+    // The default name of a built image has neither a registry nor a tag.
+    let has_own_name = |name| {
+        loaded
+            .stack
+            .services
+            .get(name)
+            .is_some_and(|spec| spec.task.image.split('@').take(1).any(|image| image.contains(['/', ':'])))
+    };
+    if loaded.builds.keys().any(has_own_name) {
+        notice::note("`rctl up --no-build` uses the services' existing images instead of building them");
+    }
+}
+
+fn override_replicas(loaded: &mut Loaded, name: &ServiceName, count: u32) -> Result<(), Error> {
+    match loaded.stack.services.get_mut(name) {
         Some(ServiceSpec { mode: Mode::Replicated { replicas }, autoscale: None, .. }) => *replicas = count,
         _ => {
             return Err(Error::Usage(format!(

@@ -51,7 +51,15 @@ enum Access {
 pub(crate) async fn resolve_targets(command: &mut Command, options: &ConnectOptions) -> Result<bool, Error> {
     let mut warnings = BTreeMap::new();
     normalize_names(command);
-    if !add_default(command, options).await? {
+    let has_default = match add_default(command, options).await {
+        // As in Compose, a script may begin by stopping its project.
+        Err(Error::NotFound(_)) if matches!(command, Command::Stop(_)) => {
+            note_skipped(&stack_or_current(None)?);
+            return Ok(false);
+        }
+        added => added?,
+    };
+    if !has_default {
         if !skip_undeployed(command, options).await? {
             return Ok(false);
         }

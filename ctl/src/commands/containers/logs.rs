@@ -73,7 +73,7 @@ pub(crate) async fn run(args: Logs, client: &mut Client) -> Result<Outcome, Erro
         prefixed |= if is_removed { filter.task.is_none() } else { !is_one_container(client, target, &filter).await? };
         readers.push(reader);
     }
-    let is_coloured = |choice| choice != ColorChoice::Never;
+    let is_coloured = |choice| choice != ColorChoice::Never && !args.no_color;
     let printer = Mutex::new(Printer {
         prefixed: prefixed && !args.no_log_prefix,
         marks_ends: attempts == Attempts::All && (prefixed || io::stderr().is_terminal()),

@@ -4,6 +4,7 @@ mod addresses;
 mod certificates;
 mod commit;
 mod data_nodes;
+mod finished;
 mod recreate;
 pub(crate) mod review;
 mod risks;
@@ -71,9 +72,16 @@ pub(crate) async fn apply(args: cli::Apply, options: &ConnectOptions) -> Result<
         );
     }
     guard.confirm(&client).await?;
+    let named = sources.selected().clone();
     let commit = commit::read(sources.loaded.directory.clone());
     let (commit, project) = tokio::join!(commit, sources.prepare(Purpose::Apply, args.quiet, &mut client, options));
     let project = project?;
+    if args.no_recreate {
+        let ending = recreate::skip_replaced(&mut sources, &args, &mut client).await?;
+        if ending != Outcome::Done || sources.loaded.stack.services.is_empty() {
+            return Ok(ending);
+        }
+    }
     let (wanted, loaded) = (sources.wanted(), &sources.loaded);
     let apply = Apply {
         prune: sources.prunes(),
@@ -111,6 +119,9 @@ pub(crate) async fn apply(args: cli::Apply, options: &ConnectOptions) -> Result<
         certificates::wait_and_check(&client, &loaded.stack).await?;
         if !args.quiet {
             addresses::print(&client, &loaded.stack).await;
+        }
+        if args.prints_finished && !named.is_empty() {
+            return finished::print_output(&mut client, &loaded.stack.name, &named).await;
         }
     }
     Ok(ending)

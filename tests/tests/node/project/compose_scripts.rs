@@ -300,3 +300,67 @@ fn run_uses_the_settings_of_the_file_or_says_that_it_does_not() {
     project.ok("down -v");
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn no_recreate_scales_and_adds_services_but_replaces_no_replica() {
+    let cluster = Cluster::start();
+    let service = format!("{{image: roster-hello, {IDLE}, environment: {{MODE: $MODE}}}}");
+    let project = Project::new(&cluster, &format!("name: shop\nservices: {{web: {service}, worker: {service}}}"));
+    project.write(".env", "MODE=old");
+    project.ok("stop");
+    project.ok("up -d web");
+    let first = project.ok("ps -q web");
+    project.write(".env", "MODE=new");
+    project.ok("up -d --no-recreate web");
+    assert_eq!(project.ok("-p shop ps -q"), first);
+    project.ok("up -d --no-recreate --scale web=2");
+    assert!(project.ok("ps -q web").contains(&first));
+    let mode = |replica| values(&project.ok(&format!("exec {replica} env")), ["MODE"]).concat();
+    assert_eq!(["web.1", "web.2", "worker"].map(mode), ["old", "old", "new"]);
+    project.ok("down");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn up_prints_the_output_of_a_named_one_shot_service() {
+    let cluster = Cluster::start();
+    let project = Project::new(&cluster, "name: shop\nservices: {keys: {image: roster-hello, command: echo key=42}}");
+    assert!(project.ok("up keys").contains("key=42\n"));
+    for line in ["up -d keys", "up", "apply keys"] {
+        assert!(!project.ok(line).contains("key=42"), "{line}");
+    }
+    assert!(project.ok("--color always logs keys").contains('\x1b'));
+    assert!(!project.ok("--color always logs --no-color keys").contains('\x1b'));
+    project.ok("down");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_second_run_gets_the_files_that_were_generated_after_the_first() {
+    let cluster = Cluster::start();
+    let compose = "name: shop\nservices: {tool: {image: roster-hello, volumes: ['./site:/site:ro']}}";
+    let project = Project::new(&cluster, compose);
+    for text in ["first", "second"] {
+        project.write("site", text);
+        assert_eq!(project.ok("run --rm tool cat /site"), text);
+    }
+    project.ok("down");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_failed_build_names_no_build_only_for_an_image_that_may_be_published() {
+    let cluster = Cluster::start();
+    let build = r#"build: {dockerfile_inline: "FROM roster-hello\nRUN false"}"#;
+    let compose = format!("name: shop\nservices: {{own: {{{build}}}, public: {{{build}, image: 'localhost/app:1'}}}}");
+    let project = Project::new(&cluster, &compose);
+    for (line, is_named) in [("up own", false), ("up public", true)] {
+        let failed = project.rctl(line);
+        assert_eq!((failed.code, failed.stderr.contains("--no-build")), (1, is_named), "{failed:?}");
+    }
+    cluster.down();
+}
