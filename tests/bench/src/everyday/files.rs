@@ -12,6 +12,8 @@ const APPLY: &str = "rctl apply --settle 0s";
 const SERVICE: &str = "image: roster-hello, pull_policy: missing, init: true, expose: [8080]";
 const COMMIT: &str = "git init -q; git add compose.yaml src; git -c user.name=a -c user.email=a@example.org \
     -c gc.auto=0 commit -qm a";
+/// `down -v` would keep an imported volume, and its manual snapshots.
+const REMOVE_VOLUME: &str = "rctl volume rm rctl_v; rctl volume rm $(rctl volume ls -q)";
 
 pub(super) fn send_project(testbed: &Testbed) -> Result {
     for size in MANY_FILES {
@@ -72,7 +74,7 @@ pub(super) fn copy_volume(testbed: &Testbed) -> Result {
             remove_outputs()?;
             testbed.time(&work, &scripts)?;
         }
-        testbed.run(&only(Side::Rctl, "rctl down -v --yes; rm backup.tar"))?;
+        testbed.run(&only(Side::Rctl, &format!("rctl down; {REMOVE_VOLUME}; rm backup.tar")))?;
         remove_outputs()?;
     }
     Ok(())
