@@ -1,9 +1,14 @@
 //! Sends each node its view of the other nodes: the tunnel's participants, and the remote replicas that its containers
 //! and published ports route to.
 //!
-//! The cluster-wide view is computed once per state and shared by all sessions. Updating it, and diffing it for a node,
-//! costs time proportional to the change, not to the number of replicas: unchanged parts of the maps share memory and
-//! are skipped.
+//! The cluster-wide view, an `Overview`, is computed once per state and shared by all agent sessions. Each session has
+//! a `SentView` of what its node already knows, and sends the difference as a `RemoteDiff`. Updating the overview, and
+//! diffing it for a node, costs time proportional to the change, not to the number of replicas: unchanged parts of the
+//! maps share memory and are skipped.
+//!
+//! A replica's *routing entry* is its `RemoteReplica`. The entry's `Standing` says whether DNS names and published
+//! ports lead to the replica; with `Hidden`, none do. A node's routing has *reached* a version of the state once the
+//! node has confirmed all updates up to that version.
 //!
 //! A node also learns when the other nodes have stopped routing to one of its own replicas, so that it can stop that
 //! replica without losing connections. Such a replica is *leaving* while some node may still route to it, and
@@ -51,7 +56,7 @@ use crate::nodes::sessions::{Session, send};
 #[derive(Clone, Debug, Default)]
 struct Overview {
     version: Version,
-    /// All hosts, from the viewpoint of a node that is not one of them.
+    /// Has all hosts in `others`. `SentView::next` moves the receiving node's entry to `own` and `own_key`.
     hosts: Arc<Hosts>,
     networks: OrdMap<NetworkName, Arc<Network>>,
     replicas: OrdMap<TaskId, Arc<RemoteReplica>>,
@@ -108,6 +113,7 @@ impl Overview {
             (self.ready, self.shut_down, self.affine) = (Arc::new(ready), Arc::new(shut_down), Arc::new(affine));
             self.public_ports = Arc::new(public_ports);
         }
+        // A node without a tunnel address is not part of the overlay network, and is left out.
         let hosts = state.nodes.values().filter_map(|node| {
             // Hosts probe each other over IPv6, so a host without IPv6 cannot respond and counts as silent.
             let answers = node.description.features.iter().any(|feature| feature == Feature::Ipv6.name());
@@ -187,14 +193,17 @@ fn replica(state: &ClusterState, task: &Task, ready: &BTreeSet<NodeId>, keeps_se
     if task.addresses.is_empty() || task.status.state.is_terminal() {
         return None;
     }
-    // A silent node may have lost only its agent, but one that has shut down serves nothing.
+    // A node that is not Ready may have lost only its agent, so its replicas can remain as a fallback (`Silent`). A
+    // node that has shut down serves nothing, so its replicas are `Hidden`.
     let is_shut_down = state.nodes.get(&node).is_some_and(|node| node.shutdown.is_some());
     let stays = (task.desired == Desired::Run || keeps_serving) && !task.paused && !task.status.paused && !is_shut_down;
-    // An unhealthy task that still gets time to start keeps its own name, which its peers may need.
+    // With `failures: 0`, an unhealthy task still gets time to start. It is not hidden, because its peers may need to
+    // resolve its DNS name.
     let is_being_replaced = matches!(task.status.cause, Some(Cause::Unhealthy { failures: 1.., .. }));
     // The leader may decide that an impaired task keeps its traffic, depending on the other replicas of its service.
     let keeps_traffic = task.status.handling == Handling::KeepTraffic;
     let runs = task.status.state == TaskState::Running && (keeps_traffic || !is_being_replaced);
+    // The first value says whether DNS names may lead to the replica at all, the second whether it counts as up.
     let standing = match (stays && runs, task.is_up() || keeps_traffic) {
         (false, _) => Standing::Hidden,
         (true, _) if task.status.readiness == Readiness::NotReady => {
@@ -209,6 +218,7 @@ fn replica(state: &ClusterState, task: &Task, ready: &BTreeSet<NodeId>, keeps_se
         (true, true) => Standing::Ready,
     };
     let ports = state.ports_of(task);
+    // Published ports forward to the address that the agent has reported, if it is one of those allocated to the task.
     let published_at = task.status.address.filter(|address| task.addresses.values().any(|own| own == address));
     Some(RemoteReplica {
         node,
@@ -225,6 +235,7 @@ fn replica(state: &ClusterState, task: &Task, ready: &BTreeSet<NodeId>, keeps_se
 /// The view that has been sent to one node.
 #[derive(Debug, Default)]
 struct SentView {
+    /// The overview from which the last update was derived.
     overview: Overview,
     /// The networks that the node's own containers are on.
     own: BTreeSet<NetworkName>,
@@ -236,6 +247,7 @@ struct SentView {
     leaving: BTreeMap<TaskId, Version>,
     /// The node's own replicas of which it has been told that no other node routes to them.
     forgotten: BTreeSet<TaskId>,
+    /// The replacements of tasks during which the node lets new connections wait, as last sent.
     replacements: Replacements,
 }
 
@@ -296,6 +308,8 @@ impl SentView {
         // Whether DNS names or published ports may lead to the replica.
         let takes_traffic = |replica: &RemoteReplica| replica.standing != Standing::Hidden;
         for change in self.overview.replicas.diff(&now.replicas) {
+            // `left` is set only if the replica has just become `Hidden`. The `match` below then has three cases: it
+            // starts leaving; it is gone or takes traffic; or it was already `Hidden`, and nothing changes.
             let (task, left) = match change {
                 DiffItem::Update { old: (_, old), new: (task, new) } if new.node == *node => {
                     (task, takes_traffic(old) && !takes_traffic(new))
@@ -314,7 +328,7 @@ impl SentView {
         }
     }
 
-    /// Reports the leaving replicas as forgotten whose change every node's routing has reached.
+    /// Reports a leaving replica as forgotten once every node's routing has reached the version that hid it.
     fn forget(&mut self, everywhere: Version, diff: &mut RemoteDiff) {
         let forgotten = self.leaving.iter().filter(|(_, since)| **since <= everywhere);
         diff.forgotten = forgotten.map(|(task, _)| task.clone()).collect_set();
@@ -332,7 +346,8 @@ impl SentView {
         replica.node != *node && (publishes || replica.addresses.keys().any(|network| self.own.contains(network)))
     }
 
-    /// A network is announced with the first replica on it, and withdrawn when the network is removed.
+    /// Adds a network's settings to `diff` with the first remote replica on it, and again when they change. A network
+    /// that was sent and has been removed from the cluster goes into `diff.left`.
     fn describe_networks(&mut self, now: &Overview, diff: &mut RemoteDiff) {
         let mut next = |name: &NetworkName| {
             let settings = now.networks.get(name).map(|network| network.settings());
@@ -361,6 +376,7 @@ pub(super) async fn send_updates(
 ) -> Result<(), Status> {
     let mut states = dispatcher.cluster.watch();
     let mut everywhere = dispatcher.route_acks.everywhere();
+    // While `follower` exists, the version `everywhere` also waits for this node's confirmations.
     let follower = dispatcher.route_acks.join(session.number(), &session.node);
     let mut reported = SentView::default();
     loop {
@@ -382,7 +398,8 @@ pub(super) async fn send_updates(
             changed = states.changed() => {
                 changed.map_err(|_| Status::unavailable("the controller's store stopped: connect again"))?;
             }
-            // The sender lives as long as the dispatcher.
+            // Progress of the other nodes matters only while a replica is leaving. `changed` cannot fail, because its
+            // sender lives as long as the dispatcher.
             Ok(()) = everywhere.changed(), if !reported.leaving.is_empty() => {}
         }
     }

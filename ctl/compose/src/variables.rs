@@ -1,4 +1,16 @@
 //! Decides which unset variables stop a deployment. The others are only warnings, as in Compose.
+//!
+//! A variable is *unset* if it has neither a value nor a default, and it then expands to an empty string. `NAME=` makes
+//! it *empty* instead, which is never an error here. An unset variable stops a deployment in two cases:
+//!
+//! - It had a value in an earlier apply. The cluster stores the names of such variables with the stack.
+//! - Its use has a `Harm`: it is part of a port, a mount or an image's name, or leaves an empty argument in a command.
+//!
+//! For example, a service has `image: web:${TAG}` and `environment: {KEY: "${KEY}"}`. Without `TAG`, even the first
+//! apply fails. Without `KEY`, the first apply only warns. Once the stack has been applied with a value for `KEY`, an
+//! apply without it fails, so that a missing `.env` file does not erase the value.
+//!
+//! The YAML tree is already interpolated here. `Recorded` has the variables that each of its values contained.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +33,9 @@ const SHARED_SECTIONS: [&str; 4] = ["configs", "networks", "secrets", "volumes"]
 /// The variables that each service of a Compose file uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServiceVariables {
+    /// By the service's name, then by the variable's.
     by_service: BTreeMap<String, BTreeMap<String, Variable>>,
+    /// A warning that `.env` does not exist. It is shown before the errors, as their likely cause.
     missing_env_file: Option<Problem>,
 }
 
@@ -32,7 +46,7 @@ enum Variable {
     Unset { location: Option<Location>, harm: Option<Harm> },
 }
 
-/// Why an empty string is probably not meant, even in a first deployment.
+/// A kind of use in which an unset variable is probably a mistake, and is refused even in a first deployment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Harm {
     Port,
@@ -42,7 +56,7 @@ enum Harm {
 }
 
 impl Harm {
-    /// For a key of a service, or of one of its `pre_start` steps.
+    /// The harm of an unset variable anywhere below this key of a service, or of one of its `pre_start` steps.
     fn of_key(key: &str) -> Option<Self> {
         match key {
             "ports" => Some(Self::Port),
@@ -83,8 +97,11 @@ impl ServiceVariables {
         self.by_service.is_empty()
     }
 
-    /// Checks the services that are in `stack`. `had_value` has the names that the deployed stack has stored. Returns
-    /// the names to store from now on. A name stays until it is set to be empty, because a rollback may need it again.
+    /// Checks the variables of the services that are in `stack`. `had_value` has the names of the variables that had a
+    /// value in earlier applies. Returns the names to store with this apply.
+    ///
+    /// A name is removed only when its variable is empty. It stays when the file no longer uses the variable, because a
+    /// rollback may need it again.
     ///
     /// # Errors
     /// A variable is unset although it had a value, or where an empty string does harm.
@@ -122,7 +139,8 @@ struct Collector<'a> {
     sources: &'a Sources,
     recorded: &'a Recorded,
     found: BTreeMap<String, Variable>,
-    /// The variables whose definitions in `.env` have been added, and whether that was with a harm.
+    /// The variables whose definitions in `.env` have been visited, and whether the use had a `Harm`. A definition is
+    /// visited at most once with and once without one, so a harmless use does not hide a later harmful one.
     followed: BTreeSet<(&'a str, bool)>,
 }
 
@@ -137,6 +155,8 @@ impl<'a> Collector<'a> {
         }
     }
 
+    /// Adds the variables of `command` or `entrypoint`. An unset one is harmful if it leaves a whole argument empty, or
+    /// the quoted value of a long option inside one, as in `sh -c 'serve --password "${PASSWORD}"'`.
     fn add_command(&mut self, command: &Node) {
         match &command.value {
             Value::Sequence(arguments) => {
@@ -161,7 +181,7 @@ impl<'a> Collector<'a> {
         }
     }
 
-    /// Adds the volumes, networks, secrets and configs that the service refers to.
+    /// Adds the variables in the top-level volumes, networks, secrets and configs that the service refers to.
     fn add_shared_entries(&mut self, root: &Node, service: &Node) {
         for section in SHARED_SECTIONS {
             let Some(declared) = root.entry(section) else { continue };
@@ -171,6 +191,7 @@ impl<'a> Collector<'a> {
             }
             let used = keys.into_iter().filter_map(|key| declared.value.entry(key));
             for field in used.flat_map(|entry| entries(&entry.value)) {
+                // With another name or other driver options, the service would mount different data.
                 let selects_data = section == "volumes" && ["name", "driver_opts"].contains(&field.key.as_str());
                 self.add_tree(&field.value, selects_data.then_some(Harm::Mount));
             }
@@ -191,7 +212,9 @@ impl<'a> Collector<'a> {
         self.recorded.in_values.get(&value.span.start).map_or(&[], Vec::as_slice)
     }
 
-    /// Also adds the variables from which `.env` composes this one, as in `URL=redis://:${PASSWORD}@db`.
+    /// Adds the variable, and those from which `.env` composes it, as in `URL=redis://:${PASSWORD}@db`. They all get
+    /// the same `harm`. If the process's environment sets a variable, that overrides `.env`, so its definition there is
+    /// skipped. `node` selects the file whose environment applies.
     fn add_with_definitions(&mut self, used: &'a VariableUse, harm: Option<Harm>, node: &Node) {
         let process = &self.sources.of(node.span).variables.process;
         let mut open = vec![used];
@@ -203,7 +226,8 @@ impl<'a> Collector<'a> {
         }
     }
 
-    /// Of several uses of a variable, the first harmful one counts, or else the first unset one.
+    /// Records one use of a variable. Of several uses, the first with the highest rank is kept: unset with a harm, then
+    /// unset, then with a value, then empty.
     fn add(&mut self, used: &VariableUse, harm: Option<Harm>) {
         let variable = match &used.state {
             State::HasValue => Variable::HasValue,

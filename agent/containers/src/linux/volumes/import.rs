@@ -1,4 +1,12 @@
-//! Imports an archive through a staging directory, so that a failure leaves the volume unchanged.
+//! Imports an archive through a staging directory, so that a failed extraction leaves the volume unchanged.
+//!
+//! A volume's *home* is its directory `NAME` on the node, and `NAME/data` has the files that containers see. To *merge*
+//! is to move the staged files into the volume one by one. That works with renames, so the staging directory must be
+//! on the volume's file system.
+//!
+//! # A volume on the node's own disk
+//!
+//! The staging directory is beside `data`, where containers cannot reach it (`import_beside`):
 //!
 //! ```text
 //! NAME/import/files          the extracted archive
@@ -6,13 +14,20 @@
 //! NAME/import/committed      the same file, renamed once everything is synced
 //! ```
 //!
-//! `files` becomes a new volume's `data` by one rename. Existing `data` may be mounted in a container, so the files are
-//! moved into it one by one; after a crash, `committed` says that this has to be completed. For a volume's
-//! whole content, see [`replace`].
+//! For a new volume, `files` becomes `data` by one rename. `ImportMode::Replace` exchanges the two: see [`replace`].
+//! Otherwise the files are merged, because a container may have the existing `data` mounted. For example, an archive
+//! with the files `a` and `b` is imported into the existing volume `db`:
 //!
-//! Files cannot be renamed to another file system, so there the staging directory is inside the volume. A crash while
-//! its files are moved is not recovered from: containers could forge a commit there, and other nodes would not see one
-//! here.
+//! 1. Both are extracted to `db/import/files`, and synced. After a crash here, `db/import` is deleted.
+//! 2. `directories` is renamed to `committed`. This is the *commit*: from now on, the import must be completed.
+//! 3. `a` and `b` are renamed into `db/data`. After a crash between the two, `settle` finds `committed` and moves `b`.
+//! 4. `committed` is removed, and then `db/import`.
+//!
+//! # A volume on another file system, such as NFS
+//!
+//! The staging directory is inside the volume (`import_inside`). There is no commit, so a merge that a crash has
+//! interrupted stays incomplete. A `committed` file would have no safe place: containers could forge one inside the
+//! volume, and other nodes that mount the volume would not see one on this node's disk.
 
 pub(super) mod layout;
 
@@ -45,37 +60,42 @@ const STAGING: &str = "import";
 pub(super) const FILES: &str = "files";
 const DIRECTORIES: &str = "directories";
 const COMMITTED: &str = "committed";
-/// How the staging directories of a restore's incoming copies begin. Each belongs to one request of the leader.
+/// The name prefix of the staging directories in which a restore receives a copy of a volume. Each belongs to one
+/// request of the leader, so those that an earlier agent process has left are deleted.
 const COPY_STAGING_PREFIX: &str = ".restore-copy-";
 
 /// What an import does with the files that the volume already has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ImportMode {
-    /// Overwrites those of the same names, but fails instead if a container has the volume mounted. `mounted_by` is such
-    /// a container that the controller knows, which may be on another node.
+    /// Overwrites files of the same names, but fails if there is such a file and a container has the volume mounted.
+    /// `mounted_by` names a container that has it mounted according to the controller, possibly on another node.
     Add { mounted_by: Option<String> },
-    /// Overwrites those of the same names in any case.
+    /// Overwrites files of the same names, even if a container has the volume mounted.
     Force,
-    /// Moves all of them to a new volume, but fails instead if a container has the volume mounted.
+    /// Moves all existing files to a new volume. Fails if a container of this node has the volume mounted.
     Replace,
 }
 
+/// The imports of one node. Each `Locks` has one lock per volume. An import takes `running` before `changing`.
 #[derive(Debug)]
 pub(super) struct Imports {
     /// The directory of all volumes.
     dir: PathBuf,
-    /// The name of a staging directory inside a volume. Other nodes may be importing into the same file server.
+    /// The name of a staging directory inside a volume. It contains the node's name, because other nodes may be
+    /// importing into the same directory of a file server.
     inner: String,
     /// Held for the whole of an import.
     pub(super) running: Locks,
     /// Held while staged files, of an archive or an image, are moved into a volume or removed.
     pub(super) changing: Locks,
-    /// In use while a container is about to mount the volume, which the kernel does not show yet.
+    /// Never locked, only marked as in use while a container is about to mount the volume. The kernel does not list
+    /// that mount yet.
     pub(super) mounting: Locks,
 }
 
 impl Imports {
-    /// Settles what an earlier agent left, because running containers use their volumes without mounting them again.
+    /// Starts a thread that calls `settle` for every volume. Mounting a volume does that too, but containers that have
+    /// kept running since the previous agent process do not mount their volumes again.
     pub(super) fn open(dir: PathBuf, node: &NodeId) -> io::Result<Arc<Self>> {
         let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
         let entries: Vec<String> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
@@ -114,6 +134,7 @@ impl Imports {
     }
 
     /// Imports into a volume on the node's own disk, and creates it if necessary. The caller holds `running`.
+    /// If an existing volume was replaced, returns the name of the new volume that has its old files.
     pub(super) fn import_beside(
         &self,
         name: &VolumeName,
@@ -123,6 +144,7 @@ impl Imports {
     ) -> Result<Option<String>, VolumeError> {
         let home = self.dir.join(name.as_str());
         let finish = || self.changing.with(name, || complete(&home).map(|()| discard(&home.join(STAGING))));
+        // The first call completes or removes an earlier import. The second does the same for this one.
         finish()?;
         let committed = self.stage_and_commit(name, mode, layout, from);
         let finished = finish();
@@ -161,11 +183,12 @@ impl Imports {
         };
         let imported = import();
         discard(&staging);
-        // Removing the staging directory has changed the root's time.
+        // Removing the staging directory has changed the modification time of the volume's root, so restore it.
         top.set_modified(imported?).and_then(|()| sync(&top)).map_err(step())
     }
 
-    /// Returns the name of the old content, if that was replaced.
+    /// Extracts the archive beside `data`. Then it renames the files into place for a new or replaced volume, or else
+    /// commits a merge, which the caller completes. Returns the same name as `import_beside`.
     fn stage_and_commit(
         &self,
         name: &VolumeName,
@@ -186,7 +209,8 @@ impl Imports {
         let staged = layout::convert(staged, &parent, layout, &data, mode).map_err(step())?;
         // Sync first, or the rename could reach the disk before the files' data.
         sync(&top).map_err(step())?;
-        // A container that starts after the checks waits for this lock, and then completes the import.
+        // A container that starts after the checks for mounts below waits for this lock in `settle`, which then
+        // completes the import. So the container never sees half of a merge.
         self.changing.with(name, || {
             if !data.exists() {
                 fs::rename(staging.join(FILES), &data).and_then(|()| top.sync_all()).map_err(step())?;
@@ -204,7 +228,8 @@ impl Imports {
         })
     }
 
-    /// Fails if the staged files cannot be moved into the volume at `root`, or if the mode forbids that.
+    /// Fails if the staged files cannot be moved into the volume at `root`, or if the mode forbids that. With
+    /// `ImportMode::Add` and a mounted volume, also makes the merge keep the metadata of existing directories.
     fn prepare_merge(
         &self,
         name: &VolumeName,
@@ -238,12 +263,12 @@ pub(super) fn cannot_keep_files(name: &VolumeName) -> VolumeError {
     VolumeError::Impossible { what: format!("replacing volume {name}"), reason: reason.to_owned() }
 }
 
-/// Whether files cannot be renamed into `data` from its parent directory.
+/// Whether `data` is a symlink or a mount point, so that files cannot be renamed into it from the volume's home.
 pub(super) fn is_elsewhere(data: &Path) -> io::Result<bool> {
     Ok(data.is_symlink() || disk::is_mounted(data)? || trash::is_mount_point(data)?)
 }
 
-/// Moves the files of a committed import into the volume, if there is one.
+/// Merges the files of a committed import into the volume. Does nothing without a commit. The caller holds `changing`.
 fn complete(home: &Path) -> Result<(), VolumeError> {
     let staging = home.join(STAGING);
     let step = || failed(format!("complete an import (delete {} to keep the volume as it is)", staging.display()));
@@ -265,7 +290,8 @@ fn complete(home: &Path) -> Result<(), VolumeError> {
     work().map_err(step())
 }
 
-/// Creates a private staging directory and returns it with its `files`. A container may replace either by a symlink.
+/// Creates a private staging directory, and returns it and its subdirectory `files`, both open. Inside a volume, a
+/// container could replace either with a symlink, so they are opened with `O_NOFOLLOW`.
 pub(super) fn create_staging(parent: &File, name: &str) -> io::Result<(File, File)> {
     let create = |parent: &File, name: &str, mode: Mode| -> io::Result<File> {
         mkdirat(parent, name, mode)?;
