@@ -126,6 +126,10 @@ impl Tree {
         let mut found = vec![PathBuf::from("/")];
         let mut parts = Path::new(pattern).components().peekable();
         while let Some(part) = parts.next() {
+            // As in BuildKit, `..` removes the name before it, and is ignored at the root.
+            if part == Component::ParentDir {
+                found.iter_mut().for_each(|path| _ = path.pop());
+            }
             let Component::Normal(part) = part else { continue };
             let Some(wild) = part.to_str().filter(|part| part.contains(['*', '?', '['])) else {
                 found.iter_mut().for_each(|path| path.push(part));
@@ -153,6 +157,7 @@ impl Tree {
             found = next;
         }
         found.sort_unstable();
+        found.dedup();
         let mut there = Vec::new();
         for path in found {
             match self.find(&path, true) {

@@ -137,6 +137,7 @@ fn the_directories_that_copy_creates_have_buildkits_modes_and_owners() {
         "stat -c %F /t/dir /t/file /t/kept; ls /t/real /t/dir/sub",
         "directory regular file symbolic link /t/dir/sub: file /t/real: file",
     );
+    expect("COPY data/../data/file /u/up\nCOPY ../data/file /u/root", "cat /u/up; echo; cat /u/root", "text text");
     cluster.down();
 }
 
