@@ -777,3 +777,23 @@ fn a_return_to_the_earlier_spec_keeps_a_replacement_that_is_the_only_one_to_serv
         ],
     );
 }
+
+#[test]
+fn the_guarantees_hold_when_a_waiting_replica_and_a_restart_get_a_failing_version_in_one_plan() {
+    let apply = |service, policy, seconds| (Action::Apply { service, app: App::NeverStarts, policy }, seconds);
+    let migration = |seconds| apply("migration", Policy::Default, seconds);
+    play_with(
+        vec!["migration", "site"],
+        &[
+            migration(0),
+            migration(0),
+            (Action::Service("site", ServiceAction::Scale(1)), 10),
+            (Action::ColdStart("a"), 0),
+            apply("site", Policy::OnFailure(FailureAction::Pause), 0),
+            migration(0),
+            migration(0),
+            migration(0),
+            migration(10),
+        ],
+    );
+}

@@ -10,7 +10,7 @@ use roster_model::{
     node::{Availability, Node},
     service_state::ServiceState,
     spec::{Condition, FailureAction, ServiceSpec, UpdateOrder, UpdatePolicy},
-    task::{Desired, Task},
+    task::{Desired, Task, TaskState},
 };
 
 use super::{
@@ -389,8 +389,8 @@ impl Checker<'_> {
         self.require(is_exempt || !is_down, "the earlier version runs again after a failed update", &service.id);
     }
 
-    /// The planner has just chosen the node and the version of this container.
-    pub(super) fn check_start(&self, new: &Container, task: &Task) {
+    /// The planner has just chosen the node and the version of this container. `planned` is the state after its plan.
+    pub(super) fn check_start(&self, new: &Container, task: &Task, planned: &ClusterState) {
         let (service, spec) = (&new.service, self.spec(&new.service));
 
         let replicas = self.hosts.replicas(service);
@@ -417,12 +417,14 @@ impl Checker<'_> {
             || is_surplus(last)
             || task.created < self.world.now
             || task.replaces.as_ref() != Some(&last.task);
+        // A task that had not started when the plan was made has failed only afterwards, however long it had waited.
+        let is_new = |task: &Arc<Task>| task.created >= self.world.now || task.status.state < TaskState::Running;
         let is_instant = replicas
             .values()
             .filter(|runs| keeps_failing(runs))
             .flatten()
             .filter(|run| fails_this_attempt(run))
-            .all(|run| self.world.state.tasks.get(&run.task).is_some_and(|task| task.created >= self.world.now));
+            .all(|run| planned.tasks.get(&run.task).is_some_and(is_new));
         let is_latest = new.version == self.world.state.services[service].spec_version;
         let spreads = !new.is_job && is_latest && has_failed && !is_instant && !was_reached && last.image != new.image;
         self.require(!spreads, "a failed update does not spread", service);

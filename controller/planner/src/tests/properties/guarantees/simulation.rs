@@ -249,7 +249,7 @@ impl Simulation {
         let (state, mut has_reported) = (self.world.state.clone(), false);
         let nodes: Vec<&NodeId> = state.nodes.keys().filter(|node| !self.hosts.off.contains(node)).collect();
         for node in nodes {
-            let reports: Vec<_> = state.tasks_on(node).filter_map(|task| self.run_task(task, node)).collect();
+            let reports: Vec<_> = state.tasks_on(node).filter_map(|task| self.run_task(task, node, &state)).collect();
             if !reports.is_empty() {
                 has_reported |= self.world.apply(Command::Report { node: node.clone(), reports }) == Outcome::Applied;
             }
@@ -265,13 +265,14 @@ impl Simulation {
             && self.world.report_project_directory(&name, is_as_sent) == Outcome::Applied
     }
 
-    fn run_task(&mut self, task: &Task, node: &NodeId) -> Option<TaskReport> {
+    /// `planned` is the state before any agent's report of this round.
+    fn run_task(&mut self, task: &Task, node: &NodeId, planned: &ClusterState) -> Option<TaskReport> {
         if !self.hosts.containers.iter().rev().any(|container| container.task == task.id) {
             let app = App::from_image(&self.world.state.task_spec(task)?.image);
             if task.desired == Desired::Run && !self.hosts.download(node, app) {
                 return None;
             }
-            self.start(task, node);
+            self.start(task, node, planned);
         }
         let container = self.hosts.containers.iter_mut().rfind(|container| container.task == task.id)?;
         let service_version = self.world.state.services[&task.service].version;
@@ -293,7 +294,7 @@ impl Simulation {
         (has_new_cause || has_news(&status, &task.status)).then(|| TaskReport { task: task.id.clone(), status })
     }
 
-    fn start(&mut self, task: &Task, node: &NodeId) {
+    fn start(&mut self, task: &Task, node: &NodeId, planned: &ClusterState) {
         let spec = self.world.state.task_spec(task).unwrap();
         let image = self.world.state.services[&task.service].image_architectures.get(&spec.image);
         let architecture = &self.world.state.nodes[node].description.architecture;
@@ -345,7 +346,7 @@ impl Simulation {
             self.checker().check_data(&container);
         }
         if is_just_assigned {
-            self.checker().check_start(&container, task);
+            self.checker().check_start(&container, task, planned);
             self.checker().check_listener_rule(&container);
         }
         if let Some(volume) = container
