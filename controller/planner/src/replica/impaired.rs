@@ -11,6 +11,9 @@
 //! | is `Untested` or `Busy` | once it has kept turning unhealthy for two minutes, and no other was restarted in those |
 //! | has `MissingPorts` | never |
 //!
+//! An `Untested` task is restarted for overload at the moment when it turns unhealthy again, and not in the middle of its
+//! test, whose result may also decide about the replica that keeps the traffic.
+//!
 //! A replica with its own data also waits for its *turn*: until the replica that was restarted before it is up, or has
 //! had the time of one start.
 //!
@@ -197,8 +200,12 @@ impl<'a> ServiceHealth<'a> {
 
     fn overload_time_left(&self, task: &Task) -> Duration {
         let since_restart = if self.is_stopping { Some(Duration::ZERO) } else { self.since_restart };
-        let overloaded_for = self.clock.since_first_unhealthy(task);
-        RESTART_INTERVAL.saturating_sub(overloaded_for.min(since_restart.unwrap_or(Duration::MAX)))
+        let overloaded_for = self.clock.since_first_unhealthy(task).min(since_restart.unwrap_or(Duration::MAX));
+        let unhealthy_for = self.clock.since_transition(task);
+        // A test that began before the restart was due gets the time to finish.
+        let was_due = overloaded_for.saturating_sub(unhealthy_for) >= RESTART_INTERVAL;
+        let awaits_test = task.status.impairment == Some(Impairment::Untested) && !was_due;
+        RESTART_INTERVAL.saturating_sub(if awaits_test { overloaded_for.min(unhealthy_for) } else { overloaded_for })
     }
 
     fn has_last_restart_failed(&self, task: &Task) -> bool {

@@ -260,3 +260,10 @@ fn a_fault_during_an_update_affects_the_same_version_in_both_orchestrators() {
     let setup = Setup { has_short_probes: false, program: Program { start: 1, ..Program::default() }, ..service(3) };
     play(setup, &[(Step::Release(Program::default(), None), 0), (Step::Fail(Fault::Hangs, 6), 0)]);
 }
+
+#[test]
+fn an_earlier_overload_does_not_interrupt_the_test_of_a_broken_replica() {
+    let program = Program { app: App::StopsSlowly, start: 20, dependency: Some(Absence::Exits), ..Program::default() };
+    let steps = [(Step::Overload(Overload::Refuses, 30), 90), (Step::Fail(Fault::Slow(40), 2), 0)];
+    play(Setup { program, ..service(2) }, &steps);
+}
