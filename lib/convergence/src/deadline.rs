@@ -3,13 +3,22 @@
 //! A timeout that the user has set is fixed. The default one restarts whenever a download or a replica makes progress,
 //! and can end early if the stack has stalled.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use roster_model::{
+    collect::CollectBTree,
+    id::TaskId,
+    task::{Impairment, Task},
+};
 
 use super::{ObservedState, stall::Stall};
 
 /// The default timeout counts from the last progress of a download or of the replicas.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
-/// A start or a stop extends the default timeout by at most this much, so that the wait always ends.
+/// A start, a stop or an overload extends the default timeout by at most this much, so that the wait always ends.
 const MAX_EXTENSION: Duration = Duration::from_secs(3600);
 
 #[derive(Debug)]
@@ -23,6 +32,8 @@ pub struct Deadline {
     /// The most replicas that were done at once. A maximum, so that a crash loop does not count as progress.
     replicas_done: usize,
     last_progress: Instant,
+    /// The tasks that were being tested for overload at the last observation.
+    tested_tasks: BTreeSet<TaskId>,
     downloaded_bytes: u64,
     is_downloading: bool,
 }
@@ -38,6 +49,7 @@ impl Deadline {
             has_stalled: false,
             replicas_done: 0,
             last_progress: now,
+            tested_tasks: BTreeSet::new(),
             downloaded_bytes: 0,
             is_downloading: false,
         }
@@ -62,8 +74,8 @@ impl Deadline {
         self.downloaded_bytes = bytes;
     }
 
-    /// Counts a further replica that is done, or one that is starting or stopping, as progress. Call it after each
-    /// change, and every second.
+    /// Counts a further replica that is done, or one that is starting, stopping or overloaded, as progress. Call it
+    /// after each change, and every second.
     pub fn observe_progress(&mut self, observed: &ObservedState, now: Instant) {
         let replicas_done = observed.replicas_done();
         if replicas_done > self.replicas_done {
@@ -72,9 +84,17 @@ impl Deadline {
             self.restart_default_timeout(now);
         }
         let is_starting = observed.services.iter().any(|view| view.assessment.is_starting);
-        if (is_starting || observed.has_stopping_task()) && now < self.last_progress + MAX_EXTENSION {
+        let is_overloaded = observed.tasks.iter().any(|task| self.is_overloaded(task));
+        if (is_starting || is_overloaded || observed.has_stopping_task()) && now < self.last_progress + MAX_EXTENSION {
             self.restart_default_timeout(now);
         }
+        let tested = observed.tasks.iter().filter(|task| task.status.impairment == Some(Impairment::Untested));
+        self.tested_tasks = tested.map(|task| task.id.clone()).collect_set();
+    }
+
+    /// Whether the task has just passed its probes without traffic, or its open connections keep it too busy for that.
+    fn is_overloaded(&self, task: &Task) -> bool {
+        task.status.impairment == Some(Impairment::Busy) || task.is_up() && self.tested_tasks.contains(&task.id)
     }
 
     /// Checks whether the stack has stalled, which ends the wait at once. Call it regularly.

@@ -262,6 +262,15 @@ fn a_fault_during_an_update_affects_the_same_version_in_both_orchestrators() {
 }
 
 #[test]
+fn an_apply_does_not_time_out_while_its_replicas_are_only_overloaded() {
+    let setup = Setup { program: Program { start: 5, ..Program::default() }, ..service(3) };
+    let api = peer(Program { start: 20, ..Program::default() }).map(|peer| Peer { has_healthcheck: true, ..peer });
+    let release = Step::Release(Program { app: App::StopsSlowly, ..Program::default() }, api);
+    let comparison = play(setup, &[(Step::Overload(Overload::Queues(20), 400), 90), (release, 0)]);
+    assert!(has_apply_succeeded(&comparison));
+}
+
+#[test]
 fn an_earlier_overload_does_not_interrupt_the_test_of_a_broken_replica() {
     let program = Program { app: App::StopsSlowly, start: 20, dependency: Some(Absence::Exits), ..Program::default() };
     let steps = [(Step::Overload(Overload::Refuses, 30), 90), (Step::Fail(Fault::Slow(40), 2), 0)];
