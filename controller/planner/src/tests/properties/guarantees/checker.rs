@@ -344,7 +344,8 @@ impl Checker<'_> {
         });
         let is_update = new.version == service.spec_version
             && !has_run_without_ports
-            && last.is_some_and(|last| self.have_all_listened(service, last.version))
+            && last
+                .is_some_and(|last| self.have_all_listened(service, last.version, new.started.saturating_sub(waited)))
             && !was_stopped
             && !is_restart
             && !service.rollout.goes_back()
@@ -353,10 +354,16 @@ impl Checker<'_> {
         self.require(!replaces_server || !is_update || is_required, "a replacement must listen", &new.service);
     }
 
-    /// A port that only some replicas open may belong to a role.
-    fn have_all_listened(&self, service: &Service, version: Version) -> bool {
+    /// A port that only some replicas open may belong to a role. `time` is when the new task was created.
+    fn have_all_listened(&self, service: &Service, version: Version, time: u64) -> bool {
         let runs = self.hosts.containers.iter().filter(|run| run.service == service.id && run.version == version);
-        runs.filter(|run| run.answered_at.is_some()).all(|run| run.has_listened_on(&service.spec.expose))
+        // The replica was up without the port at that time, and has opened it since.
+        let was_late = |run: &Container| {
+            let is_before = |age: u64| run.started + age <= time;
+            run.answered_at.is_some_and(is_before) && !run.listened_at.is_some_and(is_before)
+        };
+        let mut answered = runs.filter(|run| run.answered_at.is_some());
+        answered.all(|run| run.has_listened_on(&service.spec.expose) && !was_late(run))
     }
 
     /// A failed update that has had its attempts does not leave the service without a replica, if its earlier version

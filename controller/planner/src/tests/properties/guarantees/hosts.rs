@@ -42,6 +42,8 @@ pub(super) struct Container {
     pub(super) is_overloaded: bool,
     /// The age at which its agent first saw it answer, and so learned what it listens on.
     pub(super) answered_at: Option<u64>,
+    /// The age at which its agent first reported that it listens on a declared port.
+    pub(super) listened_at: Option<u64>,
     /// The container's replica had a newer task by then.
     pub(super) was_overtaken: bool,
     /// The container's agent counts it as up.

@@ -289,6 +289,9 @@ impl Simulation {
             let newest = self.world.state.newest_task(&task.service, &task.slot);
             container.was_overtaken = newest.is_some_and(|newest| newest.id != task.id);
         }
+        if container.has_listened_on(&self.world.state.services[&task.service].spec.expose) {
+            container.listened_at.get_or_insert(container.process.age);
+        }
         let has_new_cause = std::mem::replace(&mut container.reported_cause, status.cause.clone()) != status.cause;
         self.hosts.observe_processes();
         (has_new_cause || has_news(&status, &task.status)).then(|| TaskReport { task: task.id.clone(), status })
@@ -329,6 +332,7 @@ impl Simulation {
             }),
             is_overloaded: false,
             answered_at: None,
+            listened_at: None,
             was_overtaken: false,
             is_up: false,
             unhealthy_at: None,

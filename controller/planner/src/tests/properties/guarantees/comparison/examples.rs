@@ -276,3 +276,19 @@ fn an_earlier_overload_does_not_interrupt_the_test_of_a_broken_replica() {
     let steps = [(Step::Overload(Overload::Refuses, 30), 90), (Step::Fail(Fault::Slow(40), 2), 0)];
     play(Setup { program, ..service(2) }, &steps);
 }
+
+#[test]
+fn a_replica_may_open_its_port_during_the_backoff_of_another() {
+    let slow = Program { start: 20, ..Program::default() };
+    let needs_peer = Program { dependency: Some(Absence::Exits), ..Program::default() };
+    let program = Program { ports: Ports::WithMetrics, ..slow };
+    play(
+        Setup { probe: Probe::None, storage: Storage::Database, program, ..service(3) },
+        &[
+            (Step::Release(needs_peer, peer(Program::default())), 20),
+            (Step::Release(Program { migration: 45, ..slow }, peer(slow)), 3),
+            (Step::Release(slow, peer(Program::default())), 50),
+            (Step::Release(needs_peer, peer(slow)), 0),
+        ],
+    );
+}
