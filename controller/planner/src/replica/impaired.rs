@@ -215,8 +215,7 @@ impl<'a> ServiceHealth<'a> {
     }
 
     fn turn_time_left(&self, task: &Task, turns_before: u32) -> Duration {
-        let last_start = task.status.listeners.as_ref().and_then(|listeners| listeners.start_time);
-        let start = last_start.unwrap_or(LISTEN_TIMEOUT);
+        let start = self.expected_start(task).unwrap_or(LISTEN_TIMEOUT);
         // A turn must not be over at once, even if neither the stop nor the start takes any time.
         let turn = start.saturating_add(self.service.task_spec().stop_grace_period).max(Duration::from_secs(1));
         let current_turn = match self.since_unfinished_restart {
@@ -225,5 +224,17 @@ impl<'a> ServiceHealth<'a> {
             None => Duration::ZERO,
         };
         current_turn.saturating_add(turn.saturating_mul(turns_before))
+    }
+
+    /// How long a start takes. With its own data, the replica's last start shows that. Without, the shortest one of its
+    /// version does, because a longer one has waited for something else, such as a dependency.
+    fn expected_start(&self, task: &Task) -> Option<Duration> {
+        let start_time = |task: &Task| task.status.listeners.as_ref()?.start_time;
+        if members::has_own_data(self.state, self.service, &task.slot) {
+            return start_time(task);
+        }
+        let same_version =
+            self.state.tasks_of(&self.service.id).filter(|other| other.spec_version == task.spec_version);
+        same_version.filter_map(|other| start_time(other)).min()
     }
 }

@@ -292,3 +292,10 @@ fn a_replica_may_open_its_port_during_the_backoff_of_another() {
         ],
     );
 }
+
+#[test]
+fn a_start_that_has_waited_for_a_dependency_does_not_delay_the_restart_of_the_last_replica() {
+    let program = Program { start: 5, dependency: Some(Absence::Waits), ..Program::default() };
+    let setup = Setup { keeps_connections: true, program, ..service(2) };
+    assert!(repair_time(setup, &[(Step::Outage(100), 400), (Step::Fail(Fault::HoldsLock, 1), 0)]) <= 40);
+}
