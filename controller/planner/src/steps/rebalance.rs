@@ -197,12 +197,17 @@ fn is_part_of_move(state: &ClusterState, task: &Task) -> bool {
 
 /// Whether the task could stay on its node, so that only rebalancing would move it.
 pub(crate) fn could_stay(state: &ClusterState, task: &Task) -> bool {
+    let is_latest = state.services.get(&task.service).is_some_and(|service| task.spec_version == service.spec_version);
+    is_latest && is_accepted_by_its_node(state, task)
+}
+
+/// Whether the task is live, and nothing makes it leave its node.
+pub(crate) fn is_accepted_by_its_node(state: &ClusterState, task: &Task) -> bool {
     let Some(service) = state.services.get(&task.service) else { return false };
     let node = task.node.as_ref().and_then(|node| state.nodes.get(node));
     let is_misplaced = || placement::misplaced(state, service).iter().any(|other| other.id == task.id);
     task.desired == Desired::Run
         && !task.status.state.is_terminal()
-        && task.spec_version == service.spec_version
         && node.is_some_and(|node| is_schedulable(node))
         && !(placement::has_rules(service) && is_misplaced())
 }

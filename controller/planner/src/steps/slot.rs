@@ -208,6 +208,14 @@ fn reconcile_handover(
         return Round::Repeat;
     }
     if newest.node.is_none() && !is_optional {
+        // A move of an earlier version is no longer needed, and its new task could be placed on the same node.
+        let need_not_move = |older: &&Arc<Task>| {
+            older.spec_version == newest.spec_version && rebalance::is_accepted_by_its_node(&builder.state, older)
+        };
+        if older.iter().any(need_not_move) {
+            stop(builder, newest, StopReason::Moved);
+            return Round::Repeat;
+        }
         let round = reconcile_pending(builder, service, newest);
         // Once the task has a node, its own failures decide whether its version is worth keeping.
         let is_assigned = builder.state.tasks.get(&newest.id).is_some_and(|task| task.node.is_some());

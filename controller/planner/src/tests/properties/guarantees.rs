@@ -797,3 +797,18 @@ fn the_guarantees_hold_when_a_waiting_replica_and_a_restart_get_a_failing_versio
         ],
     );
 }
+
+#[test]
+fn the_guarantees_hold_when_no_node_accepts_the_replacement_of_a_drained_replica() {
+    let apply = |policy| Action::Apply { service: "worker", app: App::MissingImage, policy };
+    let drain = |node| Action::Node(node, NodeAction::Set(Availability::Drain));
+    let actions = [
+        apply(Policy::StartFirst),
+        apply(Policy::RollbackConfig),
+        drain("a"),
+        Action::ArmVariants(false),
+        drain("b"),
+        apply(Policy::Default),
+    ];
+    play_with(vec!["worker", "site"], &actions.map(|action| (action, 0)));
+}
