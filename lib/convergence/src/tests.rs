@@ -6,7 +6,7 @@ use roster_model::{
     report::{LastUpdate, Paused, RolloutHold},
     service_state::Problem,
     spec::{Condition, Dependency, ServiceSpec},
-    task::{Desired, Health, TaskState, TaskStatus},
+    task::{Desired, Health, Impairment, TaskState, TaskStatus},
     time::Timestamp,
 };
 
@@ -92,6 +92,28 @@ fn a_stop_in_progress_extends_only_the_default_timeout() {
     };
     assert_eq!(end(None, false), later + DEFAULT_TIMEOUT);
     assert_eq!((end(None, true), end(Some(DEFAULT_TIMEOUT), false)), (DEFAULT_TIMEOUT, DEFAULT_TIMEOUT));
+}
+
+#[test]
+fn an_overloaded_replica_extends_the_default_timeout_and_a_broken_one_does_not() {
+    let (began, later) = (Instant::now(), Duration::from_secs(290));
+    let end = |impairments: [Option<Impairment>; 2]| {
+        let mut deadline = Deadline::new(None, false, began);
+        for (impairment, now) in impairments.into_iter().zip([began, began + later]) {
+            let mut replica = task("hello/web", 1, TaskState::Running, None);
+            replica.status.impairment = impairment;
+            replica.status.health = if impairment.is_some() { Health::Unhealthy } else { Health::Healthy };
+            deadline.observe_progress(&ObservedState { services: Vec::new(), tasks: vec![replica] }, now);
+        }
+        deadline.end(began).unwrap() - began
+    };
+    let untested = Some(Impairment::Untested);
+    for result in [None, Some(Impairment::Busy)] {
+        assert_eq!(end([untested, result]), later + DEFAULT_TIMEOUT, "{result:?}");
+    }
+    for result in [untested, Some(Impairment::Errors), Some(Impairment::Broken)] {
+        assert_eq!(end([untested, result]), DEFAULT_TIMEOUT, "{result:?}");
+    }
 }
 
 #[test]
