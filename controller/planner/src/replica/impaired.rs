@@ -11,6 +11,9 @@
 //! | is `Untested` or `Busy` | once it has kept turning unhealthy for two minutes, and no other was restarted in those |
 //! | has `MissingPorts` | never |
 //!
+//! An `Untested` task is restarted for overload at the moment when it turns unhealthy again, and not in the middle of its
+//! test, whose result may also decide about the replica that keeps the traffic.
+//!
 //! A replica with its own data also waits for its *turn*: until the replica that was restarted before it is up, or has
 //! had the time of one start.
 //!
@@ -197,8 +200,12 @@ impl<'a> ServiceHealth<'a> {
 
     fn overload_time_left(&self, task: &Task) -> Duration {
         let since_restart = if self.is_stopping { Some(Duration::ZERO) } else { self.since_restart };
-        let overloaded_for = self.clock.since_first_unhealthy(task);
-        RESTART_INTERVAL.saturating_sub(overloaded_for.min(since_restart.unwrap_or(Duration::MAX)))
+        let overloaded_for = self.clock.since_first_unhealthy(task).min(since_restart.unwrap_or(Duration::MAX));
+        let unhealthy_for = self.clock.since_transition(task);
+        // A test that began before the restart was due gets the time to finish.
+        let was_due = overloaded_for.saturating_sub(unhealthy_for) >= RESTART_INTERVAL;
+        let awaits_test = task.status.impairment == Some(Impairment::Untested) && !was_due;
+        RESTART_INTERVAL.saturating_sub(if awaits_test { overloaded_for.min(unhealthy_for) } else { overloaded_for })
     }
 
     fn has_last_restart_failed(&self, task: &Task) -> bool {
@@ -208,8 +215,7 @@ impl<'a> ServiceHealth<'a> {
     }
 
     fn turn_time_left(&self, task: &Task, turns_before: u32) -> Duration {
-        let last_start = task.status.listeners.as_ref().and_then(|listeners| listeners.start_time);
-        let start = last_start.unwrap_or(LISTEN_TIMEOUT);
+        let start = self.expected_start(task).unwrap_or(LISTEN_TIMEOUT);
         // A turn must not be over at once, even if neither the stop nor the start takes any time.
         let turn = start.saturating_add(self.service.task_spec().stop_grace_period).max(Duration::from_secs(1));
         let current_turn = match self.since_unfinished_restart {
@@ -218,5 +224,17 @@ impl<'a> ServiceHealth<'a> {
             None => Duration::ZERO,
         };
         current_turn.saturating_add(turn.saturating_mul(turns_before))
+    }
+
+    /// How long a start takes. With its own data, the replica's last start shows that. Without, the shortest one of its
+    /// version does, because a longer one has waited for something else, such as a dependency.
+    fn expected_start(&self, task: &Task) -> Option<Duration> {
+        let start_time = |task: &Task| task.status.listeners.as_ref()?.start_time;
+        if members::has_own_data(self.state, self.service, &task.slot) {
+            return start_time(task);
+        }
+        let same_version =
+            self.state.tasks_of(&self.service.id).filter(|other| other.spec_version == task.spec_version);
+        same_version.filter_map(|other| start_time(other)).min()
     }
 }

@@ -777,3 +777,38 @@ fn a_return_to_the_earlier_spec_keeps_a_replacement_that_is_the_only_one_to_serv
         ],
     );
 }
+
+#[test]
+fn the_guarantees_hold_when_a_waiting_replica_and_a_restart_get_a_failing_version_in_one_plan() {
+    let apply = |service, policy, seconds| (Action::Apply { service, app: App::NeverStarts, policy }, seconds);
+    let migration = |seconds| apply("migration", Policy::Default, seconds);
+    play_with(
+        vec!["migration", "site"],
+        &[
+            migration(0),
+            migration(0),
+            (Action::Service("site", ServiceAction::Scale(1)), 10),
+            (Action::ColdStart("a"), 0),
+            apply("site", Policy::OnFailure(FailureAction::Pause), 0),
+            migration(0),
+            migration(0),
+            migration(0),
+            migration(10),
+        ],
+    );
+}
+
+#[test]
+fn the_guarantees_hold_when_no_node_accepts_the_replacement_of_a_drained_replica() {
+    let apply = |policy| Action::Apply { service: "worker", app: App::MissingImage, policy };
+    let drain = |node| Action::Node(node, NodeAction::Set(Availability::Drain));
+    let actions = [
+        apply(Policy::StartFirst),
+        apply(Policy::RollbackConfig),
+        drain("a"),
+        Action::ArmVariants(false),
+        drain("b"),
+        apply(Policy::Default),
+    ];
+    play_with(vec!["worker", "site"], &actions.map(|action| (action, 0)));
+}

@@ -10,7 +10,7 @@ use roster_model::{
     node::{Availability, Node},
     service_state::ServiceState,
     spec::{Condition, FailureAction, ServiceSpec, UpdateOrder, UpdatePolicy},
-    task::{Desired, Task},
+    task::{Desired, Task, TaskState},
 };
 
 use super::{
@@ -344,7 +344,8 @@ impl Checker<'_> {
         });
         let is_update = new.version == service.spec_version
             && !has_run_without_ports
-            && last.is_some_and(|last| self.have_all_listened(service, last.version))
+            && last
+                .is_some_and(|last| self.have_all_listened(service, last.version, new.started.saturating_sub(waited)))
             && !was_stopped
             && !is_restart
             && !service.rollout.goes_back()
@@ -353,10 +354,16 @@ impl Checker<'_> {
         self.require(!replaces_server || !is_update || is_required, "a replacement must listen", &new.service);
     }
 
-    /// A port that only some replicas open may belong to a role.
-    fn have_all_listened(&self, service: &Service, version: Version) -> bool {
+    /// A port that only some replicas open may belong to a role. `time` is when the new task was created.
+    fn have_all_listened(&self, service: &Service, version: Version, time: u64) -> bool {
         let runs = self.hosts.containers.iter().filter(|run| run.service == service.id && run.version == version);
-        runs.filter(|run| run.answered_at.is_some()).all(|run| run.has_listened_on(&service.spec.expose))
+        // The replica was up without the port at that time, and has opened it since.
+        let was_late = |run: &Container| {
+            let is_before = |age: u64| run.started + age <= time;
+            run.answered_at.is_some_and(is_before) && !run.listened_at.is_some_and(is_before)
+        };
+        let mut answered = runs.filter(|run| run.answered_at.is_some());
+        answered.all(|run| run.has_listened_on(&service.spec.expose) && !was_late(run))
     }
 
     /// A failed update that has had its attempts does not leave the service without a replica, if its earlier version
@@ -389,8 +396,8 @@ impl Checker<'_> {
         self.require(is_exempt || !is_down, "the earlier version runs again after a failed update", &service.id);
     }
 
-    /// The planner has just chosen the node and the version of this container.
-    pub(super) fn check_start(&self, new: &Container, task: &Task) {
+    /// The planner has just chosen the node and the version of this container. `planned` is the state after its plan.
+    pub(super) fn check_start(&self, new: &Container, task: &Task, planned: &ClusterState) {
         let (service, spec) = (&new.service, self.spec(&new.service));
 
         let replicas = self.hosts.replicas(service);
@@ -417,12 +424,14 @@ impl Checker<'_> {
             || is_surplus(last)
             || task.created < self.world.now
             || task.replaces.as_ref() != Some(&last.task);
+        // A task that had not started when the plan was made has failed only afterwards, however long it had waited.
+        let is_new = |task: &Arc<Task>| task.created >= self.world.now || task.status.state < TaskState::Running;
         let is_instant = replicas
             .values()
             .filter(|runs| keeps_failing(runs))
             .flatten()
             .filter(|run| fails_this_attempt(run))
-            .all(|run| self.world.state.tasks.get(&run.task).is_some_and(|task| task.created >= self.world.now));
+            .all(|run| planned.tasks.get(&run.task).is_some_and(is_new));
         let is_latest = new.version == self.world.state.services[service].spec_version;
         let spreads = !new.is_job && is_latest && has_failed && !is_instant && !was_reached && last.image != new.image;
         self.require(!spreads, "a failed update does not spread", service);

@@ -260,3 +260,42 @@ fn a_fault_during_an_update_affects_the_same_version_in_both_orchestrators() {
     let setup = Setup { has_short_probes: false, program: Program { start: 1, ..Program::default() }, ..service(3) };
     play(setup, &[(Step::Release(Program::default(), None), 0), (Step::Fail(Fault::Hangs, 6), 0)]);
 }
+
+#[test]
+fn an_apply_does_not_time_out_while_its_replicas_are_only_overloaded() {
+    let setup = Setup { program: Program { start: 5, ..Program::default() }, ..service(3) };
+    let api = peer(Program { start: 20, ..Program::default() }).map(|peer| Peer { has_healthcheck: true, ..peer });
+    let release = Step::Release(Program { app: App::StopsSlowly, ..Program::default() }, api);
+    let comparison = play(setup, &[(Step::Overload(Overload::Queues(20), 400), 90), (release, 0)]);
+    assert!(has_apply_succeeded(&comparison));
+}
+
+#[test]
+fn an_earlier_overload_does_not_interrupt_the_test_of_a_broken_replica() {
+    let program = Program { app: App::StopsSlowly, start: 20, dependency: Some(Absence::Exits), ..Program::default() };
+    let steps = [(Step::Overload(Overload::Refuses, 30), 90), (Step::Fail(Fault::Slow(40), 2), 0)];
+    play(Setup { program, ..service(2) }, &steps);
+}
+
+#[test]
+fn a_replica_may_open_its_port_during_the_backoff_of_another() {
+    let slow = Program { start: 20, ..Program::default() };
+    let needs_peer = Program { dependency: Some(Absence::Exits), ..Program::default() };
+    let program = Program { ports: Ports::WithMetrics, ..slow };
+    play(
+        Setup { probe: Probe::None, storage: Storage::Database, program, ..service(3) },
+        &[
+            (Step::Release(needs_peer, peer(Program::default())), 20),
+            (Step::Release(Program { migration: 45, ..slow }, peer(slow)), 3),
+            (Step::Release(slow, peer(Program::default())), 50),
+            (Step::Release(needs_peer, peer(slow)), 0),
+        ],
+    );
+}
+
+#[test]
+fn a_start_that_has_waited_for_a_dependency_does_not_delay_the_restart_of_the_last_replica() {
+    let program = Program { start: 5, dependency: Some(Absence::Waits), ..Program::default() };
+    let setup = Setup { keeps_connections: true, program, ..service(2) };
+    assert!(repair_time(setup, &[(Step::Outage(100), 400), (Step::Fail(Fault::HoldsLock, 1), 0)]) <= 40);
+}
