@@ -12,8 +12,8 @@ const APPLY: &str = "rctl apply --settle 0s";
 const SERVICE: &str = "image: roster-hello, pull_policy: missing, init: true, expose: [8080]";
 const COMMIT: &str = "git init -q; git add compose.yaml src; git -c user.name=a -c user.email=a@example.org \
     -c gc.auto=0 commit -qm a";
-/// `down -v` would keep an imported volume, and its manual snapshots.
-const REMOVE_VOLUME: &str = "rctl volume rm rctl_v; rctl volume rm $(rctl volume ls -q)";
+/// `down -v` keeps a stored directory, an imported volume and manual snapshots, which would slow down a later backup.
+const REMOVE_VOLUMES: &str = "rctl volume ls -q | xargs -r rctl volume rm";
 
 pub(super) fn send_project(testbed: &Testbed) -> Result {
     for size in MANY_FILES {
@@ -34,7 +34,8 @@ pub(super) fn send_project(testbed: &Testbed) -> Result {
                 testbed.time(&work("a tenth edited"), &send)?;
                 fetch_new_files(testbed, size)?;
             }
-            testbed.run(&rctl_and(Side::Rsync, "rctl down -v --yes; rm -rf src .git", "rm -r out"))?;
+            let remove = format!("rctl down; {REMOVE_VOLUMES}; rm -rf src .git");
+            testbed.run(&rctl_and(Side::Rsync, &remove, "rm -r out"))?;
         }
     }
     Ok(())
@@ -74,7 +75,8 @@ pub(super) fn copy_volume(testbed: &Testbed) -> Result {
             remove_outputs()?;
             testbed.time(&work, &scripts)?;
         }
-        testbed.run(&only(Side::Rctl, &format!("rctl down; {REMOVE_VOLUME}; rm backup.tar")))?;
+        testbed
+            .run(&only(Side::Rctl, &format!("rctl down; rctl volume rm rctl_v; {REMOVE_VOLUMES}; rm backup.tar")))?;
         remove_outputs()?;
     }
     Ok(())
