@@ -133,6 +133,13 @@ fn the_replicas_of_a_project_directory_do_not_count_towards_a_majority() {
 }
 
 #[test]
+fn a_missing_image_does_not_run_in_a_service_whose_programs_exit() {
+    let update = (Action::Apply { service: "web", app: App::MissingImage, policy: Policy::Default }, 0);
+    let act = |action| (Action::Service("web", action), 0);
+    play_with(vec!["web"], &[act(ServiceAction::Break), update, act(ServiceAction::Scale(4)), update]);
+}
+
+#[test]
 fn the_guarantees_hold_when_an_exhausted_update_is_retried_with_another_policy() {
     let update = |policy| Action::Apply { service: "limited", app: App::ExitsAtOnce, policy };
     for seconds in [0, 400] {

@@ -310,7 +310,9 @@ impl Simulation {
         );
         let is_job = self.world.state.services[&task.service].spec.job;
         let program = self.hosts.environment.program(spec, is_job);
-        let app = if self.hosts.broken.contains(&task.service) { App::ExitsAtOnce } else { program.app };
+        // A container without an image runs no program that could exit.
+        let is_broken = self.hosts.broken.contains(&task.service) && program.app != App::MissingImage;
+        let app = if is_broken { App::ExitsAtOnce } else { program.app };
         let is_on_bad_node = app == App::UnhealthyOnBadNode && node.as_str() == BAD_NODE;
         let program = Program { app: if is_on_bad_node { App::NeverHealthy } else { app }, ..program };
         let container = Container {
