@@ -105,7 +105,9 @@ fn names_mean_the_services_of_the_project() {
     asked.until("Continue with todo?");
     asked.type_in(b"\n");
     assert_eq!(asked.rctl.code(), Some(1));
-    assert!(blog.rctl("stop").stderr.contains("blog, is not deployed"));
+    assert!(blog.rctl("restart").stderr.contains("blog, is not deployed"));
+    let stopped = blog.rctl("stop");
+    assert!(stopped.code == 0 && stopped.stderr.contains("not deployed, and therefore skipped: blog"), "{stopped:?}");
     cluster.until_running(2);
 
     blog.ok("apply");
