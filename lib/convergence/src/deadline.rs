@@ -32,14 +32,16 @@ pub struct Deadline {
     /// The most replicas that were done at once. A maximum, so that a crash loop does not count as progress.
     replicas_done: usize,
     last_progress: Instant,
-    /// The tasks that were being tested for overload at the last observation.
+    /// The unhealthy tasks that their agents were testing for overload at the last observation. The test shows whether
+    /// a task passes its probe when it gets no traffic.
     tested_tasks: BTreeSet<TaskId>,
     downloaded_bytes: u64,
     is_downloading: bool,
 }
 
 impl Deadline {
-    /// `timeout` is the user's, and zero for none. `stops_at_stall` applies only without one.
+    /// `timeout` is the one that the user has set: `None` for the default, and zero to wait for ever. With the default
+    /// timeout and `stops_at_stall`, the wait also ends once services have failed and nothing else is starting.
     pub fn new(timeout: Option<Duration>, stops_at_stall: bool, now: Instant) -> Self {
         let length = timeout.unwrap_or(DEFAULT_TIMEOUT);
         Self {
@@ -92,7 +94,8 @@ impl Deadline {
         self.tested_tasks = tested.map(|task| task.id.clone()).collect_set();
     }
 
-    /// Whether the task has just passed its probes without traffic, or its open connections keep it too busy for that.
+    /// Whether the task is unhealthy, or just was, probably because of its load: it has come up again since its test
+    /// for overload, or its open connections keep it too busy for that test.
     fn is_overloaded(&self, task: &Task) -> bool {
         task.status.impairment == Some(Impairment::Busy) || task.is_up() && self.tested_tasks.contains(&task.id)
     }

@@ -1,5 +1,29 @@
-//! Decides whether the cluster has reached what was applied, and when a client stops waiting for that. Pure: the caller
-//! supplies the controller's views and the time.
+//! Decides whether the cluster has carried out a change, such as an apply, and when a client stops waiting for that.
+//! Pure: the caller supplies what the controller reports, and the time.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | *version* | a position in the controller's log. A state includes each change up to its own version |
+//! | *up* | a replica runs, and neither its health nor its readiness keeps it out of load balancing |
+//! | *converged* | each replica of a service has the latest spec, and is up or has completed |
+//! | *on hold* | an update replaces no further replica: it is paused, has failed, or has updated its canaries |
+//! | *settled* | a service needs no more waiting: it has converged, or is on hold with all its replicas up |
+//!
+//! The client builds a [`Goal`] from its change, and passes each state that it receives to [`Goal::judge`]. For
+//! example, an apply with version 40 updates `web`, which has a single replica, and removes `worker`:
+//!
+//! | observed state | result |
+//! |---|---|
+//! | its version is 39 | `NotYet` |
+//! | `web` is still starting, or `worker` still exists | `NotYet` |
+//! | `worker` is gone, and `web` has converged with the new spec | `Reached` |
+//! | `worker` is gone, and `web` has converged after an automatic rollback in version 45 | `RolledBack` |
+//! | the new replica of `web` has failed, and will be neither restarted nor retried | `Stuck` |
+//!
+//! Three other types decide the rest of the wait:
+//! - [`Deadline`]: when the client gives up while the result is `NotYet`.
+//! - [`Settling`]: how long it keeps watching after `Reached`, in case a new replica crashes.
+//! - [`Replacements`]: what happens if another command changes the same services meanwhile.
 
 mod deadline;
 mod replacements;
@@ -29,10 +53,12 @@ pub use self::{
 pub struct Goal {
     /// The version of the change. Older views are ignored.
     pub version: Version,
+    /// The services that must settle.
     pub services: BTreeSet<ServiceId>,
+    /// The services that must no longer exist.
     pub gone: BTreeSet<ServiceId>,
-    /// For an apply, which needs its own versions to come up: the services that it has created or updated. Other
-    /// commands accept any version.
+    /// The services that an apply has created or updated. The apply fails if another command replaces their specs
+    /// before they have come up. `None` for a command such as `rctl scale`, which accepts any later spec.
     pub applied: Option<BTreeSet<ServiceId>>,
 }
 
@@ -44,7 +70,7 @@ pub struct ObservedState {
 }
 
 impl ObservedState {
-    /// Whether a container is in its grace period, on a node that responds.
+    /// Whether a container has been told to stop and is within its stop grace period, on a node that responds.
     pub fn has_stopping_task(&self) -> bool {
         self.tasks.iter().any(|task| matches!(task.status.cause, Some(Cause::Stopping { .. })) && !task.is_unknown())
     }
@@ -66,7 +92,7 @@ impl ObservedState {
         self.tasks.iter().find(|task| task.service == view.id && task.spec_version == view.spec_version && task.is_up())
     }
 
-    /// A replica of the service's update that is within its start allowance.
+    /// A replica of the service's update that runs, and has not yet used up the time that it is allowed for coming up.
     pub fn starting_task(&self, view: &ServiceView) -> Option<&Task> {
         let mut tasks = self.tasks.iter().filter(|task| view.assessment.is_starting && task.service == view.id);
         tasks.find(|task| {
@@ -74,8 +100,10 @@ impl ObservedState {
         })
     }
 
-    /// Whether a job, or a service that others wait on to complete, is still running, so that its result is not known
-    /// yet.
+    /// Whether the service should run to completion, and has not exited yet.
+    ///
+    /// Examples are a job, and a migration on which another service depends with `service_completed_successfully`. Such
+    /// a service has converged as soon as it is up, but only its exit shows whether it has succeeded.
     pub fn is_still_running(&self, view: &ServiceView) -> bool {
         let awaits_it = |other: &ServiceView| {
             let dependency = other.spec.depends_on.get(&view.id.name).filter(|_| other.id.stack == view.id.stack);
@@ -88,6 +116,7 @@ impl ObservedState {
 /// How far the cluster has come towards a [`Goal`].
 #[derive(Debug)]
 pub enum Convergence {
+    /// All services have settled, and the removed ones are gone. Includes an update that waits after its canaries.
     Reached,
     /// The goal cannot be reached without intervention.
     Stuck,
@@ -156,14 +185,16 @@ impl Goal {
         !view.removing && (is_done || self.is_unchanged_schedule(view) || is_on_hold(view, &observed.tasks))
     }
 
-    /// Whether it is a scheduled job that the change has left alone, so that the results of its runs are irrelevant.
+    /// Whether the service is a scheduled job that the change has not modified. The client does not wait for such a
+    /// job: an apply that changes only `web` must not fail because the last run of `backup` has.
     fn is_unchanged_schedule(&self, view: &ServiceView) -> bool {
-        // Another command may start a run meanwhile, which raises the spec's version.
+        // The spec version alone is not enough, because it also rises if another command starts a run meanwhile.
         let is_not_applied = self.applied.as_ref().is_some_and(|applied| !applied.contains(&view.id));
         view.runs.is_some() && (view.spec_version < self.version || is_not_applied)
     }
 
-    /// Whether a service has failed for good, or waits for one that has. Services that are being removed do not count.
+    /// Whether one of `self.services` has failed and will not be retried, or waits for a dependency that will never be
+    /// met.
     fn is_stuck(&self, observed: &ObservedState) -> bool {
         let is_awaited = |view: &&ServiceView| self.services.contains(&view.id) && !self.is_unchanged_schedule(view);
         let awaited: Vec<&ServiceView> = observed.services.iter().filter(is_awaited).collect();
@@ -192,8 +223,8 @@ impl Goal {
     }
 }
 
-/// The tasks that keep their services from converging: first those that exited, then those that are waiting with a
-/// known cause.
+/// The tasks that are not up, of the services that have not converged. Those that best explain a failure come first:
+/// terminated tasks before others, and within each of these groups, tasks with a cause.
 pub fn blocking_tasks(observed: &ObservedState) -> Vec<&Task> {
     let unfinished: BTreeSet<_> =
         observed.services.iter().filter(|view| !view.converged).map(|view| &view.id).collect();
@@ -205,7 +236,9 @@ pub fn blocking_tasks(observed: &ObservedState) -> Vec<&Task> {
 
 /// Whether the task waits for a dependency that will never be met.
 ///
-/// A task's cause may predate the watched change, so it counts only if the current specs still have that dependency.
+/// The task's cause may be older than the change. For example, `web` waits for a `db` without a healthcheck to become
+/// healthy, and an apply removes that `depends_on`. The task keeps its cause until the controller has planned again, so
+/// the cause counts only if the current specs still have that dependency.
 pub fn is_blocked(services: &[ServiceView], task: &Task) -> bool {
     let Some(Cause::Dependencies { unmet }) = task.status.cause.as_ref().filter(|_| task.node.is_none()) else {
         return false;
@@ -214,7 +247,8 @@ pub fn is_blocked(services: &[ServiceView], task: &Task) -> bool {
     unmet.iter().any(|unmet| unmet.never.is_some() && is_still_required(services, dependent, unmet))
 }
 
-/// Whether the dependent still requires the condition, and no change of the dependency is in progress that may meet it.
+/// Whether `dependent` still requires the unmet condition. False as well if the dependency is being updated or removed,
+/// or has no replicas, because the cause may then describe its earlier state.
 fn is_still_required(services: &[ServiceView], dependent: &ServiceView, unmet: &Unmet) -> bool {
     let requirement = dependent.spec.depends_on.get(&unmet.service);
     let dependency = services.iter().find(|view| view.id.stack == dependent.id.stack && view.id.name == unmet.service);
@@ -222,7 +256,7 @@ fn is_still_required(services: &[ServiceView], dependent: &ServiceView, unmet: &
         && dependency.is_none_or(|view| !view.removing && view.wanted > 0 && view.updated == view.wanted)
 }
 
-/// Whether all replicas started so far are up, and the update will not continue automatically.
+/// Whether the update will not continue without a user, and each replica is up, with the new spec or an earlier one.
 fn is_on_hold(view: &ServiceView, tasks: &[Task]) -> bool {
     let has_reached_hold = match &view.hold {
         None => return false,

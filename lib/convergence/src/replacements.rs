@@ -2,6 +2,10 @@
 //!
 //! If the apply's version of that service has come up, the service no longer concerns the apply. Otherwise the apply
 //! has failed, however the other version fares. Scaling and restarts keep a service's version.
+//!
+//! For example, an apply updates `web` and `db`, and still waits for `db` when a second apply updates `web` again. If
+//! the first version of `web` had been up for long enough, the first apply goes on waiting for `db` alone. If it was
+//! still starting, the first apply fails with `web` as replaced.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -53,6 +57,7 @@ impl Replacements {
                 Some(_) => _ = self.stable_at.remove(id),
             }
         }
+        // A service that this apply has removed may have been created again.
         let is_back = |id: &&ServiceId| observed.service(id).is_some_and(|view| !view.removing);
         failed.extend(goal.gone.iter().filter(is_back).cloned());
         for id in &released {
@@ -64,7 +69,8 @@ impl Replacements {
     }
 }
 
-/// A rollback or an undo is no replacement, because [`Goal::judge`] has verdicts for those.
+/// Whether a later command has updated, stopped or removed the service. A rollback or an undo does not count as an
+/// update here, because [`Goal::judge`] reports those.
 fn is_replaced(goal: &Goal, view: &ServiceView) -> bool {
     let is_updated = view.last_update.is_some_and(|update| update.version > goal.version);
     let is_stopped = (view.stopped || view.removing) && view.version > goal.version;

@@ -1,6 +1,7 @@
-//! Decides when the replicas have run long enough to count as working, from the views of the services and their tasks.
+//! Decides how long a client keeps watching replicas that are up, before it reports that they work.
 //!
-//! The controller says how long that takes. The client times replicas without a probe itself only for `--settle`.
+//! The controller reports the remaining time of each service as `stable_in`. The user can replace that time with
+//! `--settle`. The client then times the replicas itself, except those that a probe has confirmed.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +25,10 @@ pub struct Settling {
 }
 
 impl Settling {
-    /// The time at which all running replicas will have run long enough. `settle` overrides their specs' `monitor`.
+    /// The time at which all running replicas will have run long enough.
+    ///
+    /// `since` is the version of the change. `settle` overrides the `monitor` of the specs. `now` is the present time
+    /// on this machine's monotonic clock and on its wall clock.
     pub fn over(
         &mut self,
         services: &[ServiceView],
