@@ -1,5 +1,17 @@
 //! Decides whether a replica can go back to the version that it had before a failed update, from both specs and the
 //! slot's last task. That is unsafe if the new version may have migrated data, or if finished work would be repeated.
+//!
+//! The answer passes from each task to the next in `past.can_fall_back`. It becomes true when the earlier version has
+//! worked in the slot. It becomes false when the new version has been up for the monitor period, or may have migrated
+//! data.
+//!
+//! For example, `db` works with `postgres:16` and a volume, and then an update fails:
+//!
+//! | the update changes | its task | `db` can go back |
+//! |---|---|---|
+//! | an environment variable | starts, and exits at once | yes: the same program has written the data |
+//! | the image to `postgres:17` | fails before its container starts | yes: the new program has never run |
+//! | the image to `postgres:17` | starts, and exits at once | no: it may have converted the data |
 
 use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
@@ -18,30 +30,36 @@ use super::{
 pub(super) fn is_safe_after(state: &ClusterState, service: &Service, last: &TaskRecord) -> bool {
     let (Some(earlier), Some(spec)) = (&service.rollout.earlier, state.task_spec(&last.task)) else { return false };
     let task = &last.task;
+    // The slot of a replica that was scaled away is judged like a new one. So is that of a stopped replica, but only if
+    // the update has had no replicas yet.
     match task.desired {
         Desired::Stop(StopReason::Requested) => return service.rollout.is_untried() && is_safe_in_new_slot(service),
         Desired::Stop(StopReason::ScaledDown | StopReason::Removed) => return is_safe_in_new_slot(service),
         _ => {}
     }
+    // The task has the earlier spec, so the question is whether that spec has worked in this slot.
     if **spec == earlier.spec.task {
         // Work that is complete must not be repeated, but a server's exit with code 0 is followed by a restart anyway.
         let policy = &earlier.spec.restart;
         let may_finish =
             policy.condition != RestartCondition::Always || policy.is_omitted && !state.restarts(service, task);
         let is_finished = task.status.state == TaskState::Complete && may_finish;
-        // A replica that was healthy once may only have been overloaded when the update stopped it.
+        // A replica that is unhealthy now, but was healthy before, counts as having worked. It may only have been
+        // overloaded when the update stopped it.
         let has_worked = last.success >= Success::CameUp || task.status.healthy_for.is_some();
         return !is_finished && (has_worked || task.past.can_fall_back);
     }
-    // After a reboot, the clocks may not show how long the task has run.
+    // The task has a newer spec. If a reboot or the loss of its node has ended it, the clocks may not show how long it
+    // was up, so it is assumed to have lasted.
     let was_interrupted = history::exit(task) == Some(Exit::Interrupted) || task.status.state == TaskState::Orphaned;
     let may_have_lasted = last.success == Success::Lasted || was_interrupted && task.status.started.is_some();
     task.past.can_fall_back && !may_have_lasted && !may_have_migrated(service, &earlier.spec.task, spec, task)
 }
 
-/// Whether a slot without history can go back. That is so if the update has had no replicas, or keeps its earlier
-/// version for another reason. Nothing shows whether the new version has run in the slot, so it must be unable to
-/// migrate data.
+/// Whether a slot without earlier tasks can go back, as after the service was scaled up from zero.
+///
+/// The update must not be final: it has had no replicas yet, or keeps its earlier version for failing ones. Nothing
+/// shows whether the new version has run in the slot before, so that version must also be unable to migrate data.
 pub(crate) fn is_safe_in_new_slot(service: &Service) -> bool {
     let Some(earlier) = &service.rollout.earlier else { return false };
     (service.rollout.is_untried() || service.rollout.keeps_earlier())

@@ -1,8 +1,26 @@
 //! Decides which spec version a slot's next task runs, from the slot's last task and the update's phase.
 //!
-//! A slot that the update has not reached keeps its version through restarts and moves, unless the new version is
-//! working wherever it has been tried. When a failed update is put on hold, its failing slots go back to the earlier
-//! one.
+//! | term | meaning |
+//! |---|---|
+//! | *slot* | a replica's position, such as `web.2`. It gets a new task for each restart, move or update |
+//! | *latest version* | the version to which the service is being updated |
+//! | *earlier version* | the version that a rollback restores |
+//! | *reached* | the slot's last task has the latest spec, or was stopped in order to get it |
+//! | *held* | the update waits for a user: it is paused, stops after its canaries, or has failed |
+//!
+//! A slot that the update has not reached keeps its version through restarts and moves, unless the latest version is
+//! working wherever it has been tried. When a failed update is held, its failing slots go back to the earlier version
+//! if [`fallback`] finds that safe.
+//!
+//! For example, `web` is updated from version 10 to 20, one replica at a time. The update has reached only `web.1` when
+//! `web.3` crashes for the first time:
+//!
+//! | the update | next task of `web.3` |
+//! |---|---|
+//! | is held | 10 |
+//! | is `Trying`: `web.1` has yet to show that 20 works | 10 |
+//! | is `Failed`: `web.1` crashes with 20 | 10 |
+//! | is `Advancing`: `web.1` works with 20 | 20, which saves a second restart |
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -70,16 +88,19 @@ fn current_version(state: &ClusterState, service: &Service, last: Option<&Arc<Ta
     }
 }
 
-/// Whether the version of the slot's last task is a better choice than one that is only being tried.
+/// Whether the version of the slot's last task is a better choice than one that is only being tried. It is not if it
+/// keeps failing in this slot, if the slot was scaled away, or if the service is being rolled back from it.
 fn is_worth_keeping(state: &ClusterState, service: &Service, last: &Task) -> bool {
-    // The last task with a node decides, so that the result is the same during the backoff that follows it.
+    // A task that waits out a restart delay has no node yet, and counts one more failure than the task before it. It is
+    // skipped, so that the result does not change during that delay.
     let placed = state.tasks_in(&service.id, &last.slot).rfind(|task| task.node.is_some());
     placed.is_some_and(|task| Failures::before(task) != Failures::Several)
         && !matches!(last.desired, Desired::Stop(StopReason::ScaledDown | StopReason::Removed))
         && !service.rollout.goes_back()
 }
 
-/// The version that follows a task of an update that is held as failed.
+/// The version that follows `last` while the update is held as failed. A replica that works keeps its version. One that
+/// has failed, or has never come up, goes back to the earlier version if it can.
 fn version_after_failure(state: &ClusterState, service: &Service, last: &TaskRecord) -> Version {
     let is_failing = last.has_failed() || !last.task.status.has_come_up() && !last.task.past.was_stable;
     let earlier = match state.update_order(service) {
@@ -91,7 +112,10 @@ fn version_after_failure(state: &ClusterState, service: &Service, last: &TaskRec
     earlier.unwrap_or(last.task.spec_version)
 }
 
-/// Whether the task's version was applied between the earlier and the latest one, and has never been up in its slot.
+/// Whether the task's version is newer than the earlier one, and has never been up in its slot.
+///
+/// For example, version 10 works, 20 does not come up, and the user applies 30, which fails too. The earlier version is
+/// still 10, and a slot that was left with 20 should go back to it like those with 30.
 fn is_abandoned_attempt(service: &Service, task: &Task) -> bool {
     service.rollout.earlier.as_ref().is_some_and(|earlier| earlier.version < task.spec_version)
         && task.predecessor.as_ref().is_some_and(|predecessor| predecessor.version != task.spec_version)
@@ -140,15 +164,15 @@ fn is_live_or_restarts(state: &ClusterState, service: &Service, task: &Task, clo
     matches!(restart, Restart::Now { .. } | Restart::After { .. })
 }
 
-/// Whether the service is declared to keep running: it is no job or one-off, and it restarts or replaces a spec that
-/// did.
+/// Whether the service should keep running. It must come from a Compose file and be no job. It must also have a restart
+/// policy, or its update must replace a server, whose clients expect the new version to keep running too.
 pub(crate) fn is_long_running(service: &Service) -> bool {
     let keeps_running = service.spec.restart.condition != RestartCondition::Never || service.rollout.replaces_server();
     service.is_applied() && !service.spec.is_job() && keeps_running
 }
 
-/// Whether the slot restarts with its old version while the next is being prepared. A version that has only failed does
-/// not.
+/// Whether the slot restarts with its old version while the next one is being prepared, for example while its image is
+/// pulled. It does not if the old version is failing and has never been up for the monitor period.
 pub(crate) fn runs_during_preparation(
     state: &ClusterState,
     service: &Service,
