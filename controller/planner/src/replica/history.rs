@@ -1,4 +1,7 @@
 //! Concludes from a slot's earlier tasks who ended them, how long they lasted, and whether the replica keeps failing.
+//!
+//! A *slot* is a replica's position, such as `web.2`, and has one task for each attempt to run it. A task has *crashed*
+//! if it has ended through its own fault, and not because it was stopped, its host rebooted, or its work was done.
 
 use std::{sync::Arc, time::Duration};
 
@@ -122,7 +125,8 @@ pub(super) fn uptime(task: &Task, clock: &Clock) -> Option<Duration> {
     if task.status.has_come_up() { Some(clock.since_transition(task)) } else { clock.up_for(task) }
 }
 
-/// Whether the task has come up, and has been or was up for the period. A task keeps its predecessor until it is up.
+/// Whether the task has come up, and has been or was up for the period. A task whose `predecessor` is still set has
+/// never come up, because the state clears that field at that moment.
 pub(super) fn has_lasted(task: &Task, period: Duration, clock: &Clock) -> bool {
     let has_failed_to_start = matches!(task.status.health, Health::Starting | Health::Unhealthy);
     task.predecessor.is_none() && !has_failed_to_start && confirmed_uptime(task, clock) >= Some(period)
@@ -134,7 +138,10 @@ pub(super) fn confirmed_uptime(task: &Task, clock: &Clock) -> Option<Duration> {
     clock.uptime_before_loss(task).map_or(uptime, |limit| uptime.min(Some(limit)))
 }
 
-/// If the task is part of a crash loop, how long it must be up to end that: twice as long as the crashed tasks were.
+/// If the task is part of a crash loop, how long it must be up to end that loop.
+///
+/// For example, the last two tasks crashed after 20 s and 30 s. That the next one is up for 10 s then proves nothing:
+/// it needs twice the longer time, 60 s. The result is at most [`SHORT_RUN`].
 pub(super) fn recovery_time(state: &ClusterState, service: &Service, task: &Task, clock: &Clock) -> Option<Duration> {
     if task.total_restarts() == 0 {
         return None;
@@ -163,12 +170,15 @@ pub(super) fn cannot_run(failed: &Task) -> bool {
     matches!(failed.status.cause, Some(Cause::Exited { code: 126 | 127 }))
 }
 
-/// Whether further attempts after this failed task are unlikely to help, or would not end in time.
-/// `rollback_start_time` is the part of the time that the earlier version needs for its start.
+/// Whether further attempts after this failed task are unlikely to help, or would not end within [`RETRY_TIME`].
+/// `rollback_start_time` is the part of that time that the earlier version needs for its start.
+///
+/// For example, a program exits after 1 s each time, and `rollback_start_time` is zero. With the default backoff, its
+/// attempts end after about 1, 2, 5, 8, 13 and 22 s. The seventh would end after 40 s, so the sixth is the last.
 pub(super) fn should_stop_retrying(service: &Service, failed: &Task, rollback_start_time: Duration) -> bool {
     let status = &failed.status;
     let Some(run_time) = status.finished.zip(status.started).map(|(end, start)| end.since(start)) else { return true };
-    // An unhealthy task has had its start allowance.
+    // An unhealthy task has already had all the time that its healthcheck allows for a start.
     if cannot_run(failed) || matches!(status.cause, Some(Cause::Unhealthy { .. })) {
         return true;
     }
@@ -184,7 +194,8 @@ pub(super) fn should_stop_retrying(service: &Service, failed: &Task, rollback_st
     false
 }
 
-/// If the slot should try another node: the nodes of its consecutive failures, oldest first.
+/// The node of each of the slot's consecutive failures with this version, oldest first. Empty unless the last
+/// `FAILURES_PER_NODE` of them were on one node, because only then should the slot try another.
 pub(crate) fn nodes_to_avoid(tasks: &[Arc<Task>], version: Version) -> Vec<&NodeId> {
     let placed = || tasks.iter().rev().filter(|task| task.node.is_some());
     let failures = placed().take_while(|task| task.spec_version == version && exit(task) == Some(Exit::ByItself));

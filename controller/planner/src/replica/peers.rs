@@ -2,6 +2,11 @@
 //! inputs are when the failed task started, and since when each peer has been usable.
 //!
 //! A new version often needs the new version of its API or its migration, whether or not it has `depends_on`.
+//!
+//! For example, one apply updates `web` and `api`. The new `web` exits at its start, because `api` still has its old
+//! version, and uses up its attempts. Its update is put on hold, with `api` as an awaited peer. The verdict is
+//! `AwaitPeers` until the new `api` has passed its probe and has been up for its monitor period, and then `Retry`. If
+//! `web` fails again, `api` causes no second retry.
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -63,12 +68,15 @@ fn possible_causes<'a>(
     for peer in peers_of(state, service) {
         let progress = progress(state, service, peer, clock);
         let is_possible_cause = match progress {
+            // An unusable peer counts only if it was changed together with the service, or later.
             PeerProgress::Unusable => peer.spec_version >= service.spec_version,
             PeerProgress::Updating | PeerProgress::Settling(_) => true,
+            // The peer became usable only after the failed task had started.
             PeerProgress::Finished(usable_for) => usable_for < since_start,
             PeerProgress::Idle => false,
         };
         let was_retried_for_peer = service.rollout.retries.finished_peers.contains(&peer.id.name);
+        // A peer that depends on this service waits for it, and so cannot be what the service was missing.
         let starts_after_service = || transitive_dependencies(state, peer).contains(&service.id.name);
         if is_possible_cause && !was_retried_for_peer && !starts_after_service() {
             causes.push((&peer.id.name, progress));
@@ -170,7 +178,8 @@ impl<'a> PeerContext<'a> {
             peer,
             is_stuck: peer.rollout.is_held() || has_failed,
             runs_to_completion: is_related && (peer.spec.is_job() || state.runs_to_completion(&peer.id)),
-            // Only an update can be given up too early. A first deployment just keeps restarting.
+            // The longer wait keeps an update from being given up too early. A first deployment, which has no earlier
+            // version, is never given up in this way, and needs no such wait.
             may_start_slowly: service.rollout.earlier.is_some() && (is_dependency || is_new),
         }
     }

@@ -17,7 +17,11 @@ use super::{
 };
 use crate::clock::Clock;
 
-/// A slot that has had a task. Its three tasks differ only during a start-first handover.
+/// A slot that has had a task.
+///
+/// Its three tasks are the same, except during a start-first handover, in which a new task starts beside the old one.
+/// While the new task starts, `serving` is the old task, and `current` and `newest` are the new one. If the new task
+/// crashes, it remains `newest`, and `current` is the old task again.
 #[derive(Clone, Debug)]
 pub(crate) struct Replica {
     /// The task that represents the replica: the one that serves, or else the current one.
@@ -60,7 +64,7 @@ impl Success {
     fn new(service: &Service, task: &Task, condition: ReplicaCondition, clock: &Clock) -> Self {
         let status = &task.status;
         let uptime = history::confirmed_uptime(task, clock);
-        // A task keeps its predecessor until it comes up.
+        // The state clears a task's `predecessor` when the task comes up.
         let has_taken_over = task.predecessor.is_none();
         let was_stopped_while_up = has_taken_over
             && status.state == TaskState::Shutdown
