@@ -2,6 +2,10 @@
 //!
 //! When storage passes from one service or replica to another, as in a rename, the new writer waits until the former
 //! one has exited.
+//!
+//! For example, an apply renames the service `db` to `postgres`, and prunes `db`. Both mount the volume `data`. The
+//! task of `db` is then a *former writer* of that volume, and the first task of `postgres` gets no node until it has
+//! exited.
 
 use std::sync::Arc;
 
@@ -36,6 +40,8 @@ impl FormerWriters {
         spec: &TaskSpec,
         slot: &Slot,
     ) -> Option<Cause> {
+        // If each replica writes only to its own volumes, as with a volume template, only a former writer with the same
+        // slot matters.
         let is_per_replica =
             writable_storage(state, spec).all(|storage| matches!(storage, Storage::Volume(name) if name.is_template()));
         let mut candidates = self.0.iter().filter(|former| !is_per_replica || former.slot == *slot);
@@ -44,8 +50,9 @@ impl FormerWriters {
     }
 }
 
-/// Whether the task is live, and its node is Ready or needs a fence. Waiting for any other task on a Down node might
-/// never end.
+/// Whether a new writer waits for this task. It must not have terminated. Either its node is Ready and will report the
+/// exit, or it counts as running until its node is fenced or its lease expires. For any other task on a Down node, the
+/// wait might never end.
 fn is_awaited(state: &ClusterState, task: &Task) -> bool {
     let will_report_exit = task.node.as_ref().is_some_and(|node| state.node_is_ready(node));
     !task.status.state.is_terminal() && (will_report_exit || state.may_still_run(task))
@@ -55,7 +62,8 @@ fn is_awaited(state: &ClusterState, task: &Task) -> bool {
 fn must_wait_for(state: &ClusterState, service: &Service, spec: &TaskSpec, slot: &Slot, former: &Task) -> bool {
     let mut taken_over = writable_storage(state, spec).filter(|storage| is_released_by(state, former, *storage, slot));
     if former.service == service.id {
-        // Several replicas of one service write together anyway.
+        // Within one service, only a single replica waits for a task of another slot. Several replicas of one service
+        // write at the same time anyway.
         service.replicas() == Some(1) && former.slot != *slot && taken_over.next().is_some()
     } else {
         taken_over.any(|storage| !has_written(state, service, slot, storage))

@@ -1,5 +1,17 @@
 //! Compares one service's desired slots with its tasks: stops surplus tasks, refills empty slots, assigns pending
 //! tasks, replaces tasks on lost nodes, and ends start-first handovers.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | *slot* | a replica's position, such as `web.2`. It is *surplus* if it has tasks, but is no longer desired |
+//! | *live* task | one that has not terminated. It is either meant to run, or has been told to stop |
+//! | *pending* task | a live task that has no node yet |
+//! | *handover* | a slot has two tasks that are meant to run, and the older stops once the newer works |
+//! | *orphan* a task | record it as terminated without a report from its node, because that node is lost |
+//!
+//! For example, a stop-first update has told the task of `web.2` to stop. While that task is live, the slot gets no
+//! other. After its exit, [`refill`] creates the next task. If no node can take that, it stays pending, and later
+//! passes try again.
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
@@ -55,6 +67,7 @@ pub(crate) fn reconcile_service(builder: &mut PlanBuilder, service: &Arc<Service
     let service = &verdict::reconcile(builder, service);
     let service = &cron::reconcile(builder, service);
     let desired = DesiredSlots::new(&builder.state, service, &builder.clock);
+    // If the service has exactly its desired slots and no outdated task, only those that may need a change are visited.
     if !service.rollout.is_held()
         && let Some(slots) = builder.unsteady_slots(service, &desired)
     {

@@ -3,6 +3,11 @@
 //!
 //! The old replicas serve until the new ones have proved to work, and stop earlier only to free capacity for those, one
 //! at a time. If old and new cannot run together, all stop once the new spec is prepared.
+//!
+//! The *successor* is the service of the new replicas. For example, `web` has the replicas `web.1` and `web.2`, and an
+//! apply gives it `mode: global`. It is its own successor, with one new slot for each node. `web.1` and `web.2` are no
+//! longer desired, but stop only when the new replicas work. If a new replica finds no node, one old replica stops
+//! first, and then the next if that was not enough.
 
 use std::sync::Arc;
 
@@ -22,7 +27,8 @@ use crate::{
     wait::Wait,
 };
 
-/// What a change of `mode` waits for before it touches any replica.
+/// Lets a change of `mode` begin only once the new spec is prepared, so that no replica stops for an image that cannot
+/// be pulled. The change has begun when the service has a slot of the new mode.
 pub(crate) fn check_prepared(builder: &mut PlanBuilder, service: &Service) -> Result<(), Wait> {
     let state = &builder.state;
     if service.removing || !state.slots_of(&service.id).all(|slot| has_other_mode(service, slot)) {
@@ -45,6 +51,7 @@ pub(crate) fn keeps_running(state: &ClusterState, service: &Service, task: &Task
     is_succeeded && is_serving(state, task) && is_rolling && can_run_together
 }
 
+/// Whether a task with this spec may run at the same time as the tasks that it replaces, or that replace it.
 fn can_overlap(spec: &TaskSpec) -> bool {
     !replacement::forbids_overlap(spec) && !spec.has_writable_data() && spec.network != NetworkMode::Host
 }
@@ -121,6 +128,7 @@ fn successor<'a>(state: &'a ClusterState, service: &Service) -> Option<&'a Arc<S
     state.services.get(&service.id).filter(|_| first_and_last.any(|slot| has_other_mode(service, slot)))
 }
 
+/// Whether `next` takes over a published port or a URL of `service`.
 fn has_same_clients(service: &Service, next: &Service) -> bool {
     replacement::have_common_port(&next.ports, &service.ports)
         || service.spec.forwarded_routes().any(|route| next.spec.has_location(&route.location()))
