@@ -1,4 +1,13 @@
-//! Copies: the one record of a volume's data that is not in use, from a snapshot, a move, a revert or an import.
+//! Records *copies*: the directories with a volume's data that no container mounts. A snapshot creates one, and a move,
+//! a revert or an import leaves the earlier data as one.
+//!
+//! A copy's [`CopyReason`] says how it came about, and its [`CopyRole`] whether it is complete and when it is deleted.
+//! A directory's *mark* is a file with its *epoch*: a version that tells the volume's present data from its copies.
+//! Copies of several volumes from the same moment are *siblings*, and a revert uses them together.
+//!
+//! For example, `data` moves from node `a` to `b`. During the transfer, the directory on `b` is a copy with the role
+//! `Incoming`. It then becomes the volume, and the directory on `a` becomes a copy with the reason `Move` and the role
+//! `Old`, which is deleted once the services have been up on `b` for the time in `keep`.
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
@@ -18,6 +27,7 @@ const ABANDONED_TOGETHER: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeCopy {
     pub name: VolumeName,
+    /// The volume whose data it has.
     pub of: VolumeName,
     pub node: NodeId,
     /// The epoch of its mark.
@@ -168,8 +178,9 @@ impl ClusterState {
         self.found_snapshot(name).filter(|copy| copy.since < volume.created)
     }
 
-    /// The first epoch after every on-disk mark for this name. An adopted mark may be from another cluster, whose log
-    /// was longer.
+    /// The lowest epoch that is above those of the volume and its copies, and not below a version at which its data was
+    /// abandoned. The present version of the log may be too low: a directory that was adopted from another cluster has
+    /// an epoch from that cluster's log, which may have been longer.
     pub fn unused_epoch(&self, name: &VolumeName) -> Version {
         let current = self.volumes.get(name).and_then(|volume| volume.epoch);
         let current = current.or_else(|| Some(self.anonymous_volume(name)?.record.epoch));

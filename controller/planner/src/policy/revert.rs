@@ -1,5 +1,19 @@
 //! Decides which copies a revert uses, and on which node the volumes continue. The inputs are the copy that the user
 //! has named, the volumes that are used together with its own, and which nodes are reachable.
+//!
+//! A *revert* replaces a volume's data with a *copy*, such as a snapshot or the data that a move has left behind. The
+//! volumes that are used together with it, its [`VolumeGroup`], are reverted too, each to its *sibling* copy: the one
+//! from the same moment.
+//!
+//! | the volume | it continues on | another volume of the group has no sibling copy |
+//! |---|---|---|
+//! | is on a Ready node | that node, or the copy's: see `target` | the revert may be refused: see `new` |
+//! | is on a node that is not Ready | the copy's node if possible, or another | the replicas continue without it |
+//! | has no data, or does not exist | the copy's node if possible, or another | it is not reverted |
+//!
+//! For example, `db` mounts `data` and `wal` on node `a`, and a snapshot of both is on node `b`. A revert of `data`
+//! copies both back to `a`. If `a` is lost, both continue on `b` instead. A third volume of `db` that has no copy is
+//! then listed in [`Revert::lost`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,10 +45,11 @@ pub struct Revert<'a> {
 }
 
 impl<'a> Revert<'a> {
-    /// The named copy, or the named volume's newest complete one that was not lost with its node.
+    /// The copy to revert to. `name` is that of a copy, or of a volume.
     ///
-    /// While the volume has its data, a default copy comes last. It may have been taken after the mistake that the user
-    /// wants to undo with a snapshot from before.
+    /// Of a volume's complete copies, those that were not lost with their nodes are preferred, and then the newest.
+    /// While the volume has its data, its default copy comes last among those: it is updated automatically, and may
+    /// already contain the mistake that the user wants to undo.
     pub fn select(state: &'a ClusterState, name: &VolumeName) -> Option<&'a VolumeCopy> {
         if let Some(copy) = state.volume_copies.get(name) {
             return copy.is_restorable().then_some(copy);
@@ -55,6 +70,8 @@ impl<'a> Revert<'a> {
             false => Self::for_existing_volumes(state, copy)?,
         };
         let is_node_lost = !state.node_is_ready(revert.group.node);
+        // A snapshot lists the volumes that it was taken of, and each of them needs its copy. A copy from a move has no
+        // such list, so all volumes of the group need one.
         let is_needed = |name: &&VolumeName| copy.reason == CopyReason::Move || copy.group.contains(*name);
         let allows_missing_copies = is_node_lost || revert.creates_volumes;
         if !allows_missing_copies && let Some(name) = revert.other_volumes().find(is_needed) {
@@ -100,6 +117,7 @@ impl<'a> Revert<'a> {
         self.to = match target_preferring(&group, &copy.node) {
             Ok(node) => node,
             Err(_) => {
+                // No node that has the files can run the replicas, so they continue without them.
                 group.lost_directories = directories.keys().cloned().collect_set();
                 target_preferring(&group, &copy.node).map_err(with_placement_advice)?
             }
@@ -112,7 +130,8 @@ impl<'a> Revert<'a> {
         Ok(())
     }
 
-    /// A snapshot is copied to the volume's node. Any other copy is used where it is, if the replicas can run there.
+    /// The node for a revert of volumes whose own node is Ready. A snapshot is copied to that node. Any other copy is
+    /// used on the node where it is, unless the replicas cannot move there.
     fn target(&self, copy: &VolumeCopy) -> Result<NodeId, CommandError> {
         let (state, owner) = (self.state, self.group.node);
         let can_stay = state.node_is_ready(owner);

@@ -1,5 +1,20 @@
 //! Decides which volumes and replicas must move together, from the services' mounts and shared namespaces, and which
 //! node can take them, with the scheduler's filters and ranking.
+//!
+//! A replica runs on the node that has its volumes, and on the node of any replica whose namespaces it shares. So one
+//! volume can rarely move alone. Its *group* has all volumes on its node that are tied to it in this way, directly or
+//! through others. The replicas that tie them together are the group's *members*.
+//!
+//! For example, `app` mounts `cache` and `uploads`, `worker` mounts `uploads` and `queue`, and `metrics` has
+//! `network_mode: service:app`. The group of `cache` has all three volumes, and the replicas of all three services as
+//! its members. A move of `cache` takes all of them to a node that suits every member.
+//!
+//! | constructor | for | another volume that cannot be copied |
+//! |---|---|---|
+//! | `containing` | a move to another node | is an error |
+//! | `on_lost_node` | a revert that leaves an unreachable node | stays in `volumes` |
+//! | `in_place` | a snapshot, or a revert on the same node | is listed in `uncopied` |
+//! | `unplaced` | a revert or a restore of volumes that have no data yet | is not checked |
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,6 +50,7 @@ const MAX_NAMED_NODES: usize = 5;
 pub struct VolumeGroup<'a> {
     state: &'a ClusterState,
     name: VolumeName,
+    /// The node that has the volumes now. For volumes without data, the node on which they are preferably created.
     pub node: &'a NodeId,
     pub volumes: BTreeSet<VolumeName>,
     /// The volumes that [`Self::in_place`] has left out.
@@ -42,7 +58,7 @@ pub struct VolumeGroup<'a> {
     members: Vec<Member<'a>>,
     /// The volumes have no data yet, so `node` is a candidate like any other.
     is_unplaced: bool,
-    /// The sources of bind mounts that do not restrict the group's next node.
+    /// The sources of bind mounts that a revert gives up with a lost node, so that the next node need not have them.
     pub(super) lost_directories: BTreeSet<(ServiceId, PathBuf)>,
 }
 
@@ -152,6 +168,8 @@ impl<'a> VolumeGroup<'a> {
         } else if service.spec.mode == Mode::Global {
             Some(format!("{title} uses it, and a global service has separate data on each node; remove that first"))
         } else {
+            // A replica runs wherever the replica does whose namespaces it shares. It can therefore follow the volumes
+            // only if that one mounts a volume of the group too.
             let partner = member.partners.first().filter(|_| !self.members.iter().any(follows_data))?;
             Some(format!("{title} uses it and runs wherever {partner} does; mount the volume in {partner} too"))
         }
@@ -218,6 +236,7 @@ impl<'a> VolumeGroup<'a> {
         group
     }
 
+    /// One of the group's anonymous volumes that already has data on the node, from a time when its replica ran there.
     fn anonymous_volume_with_data_on(&self, node: &NodeId) -> Option<&VolumeName> {
         let mut anonymous = self.volumes.iter().filter_map(|name| self.state.anonymous_volume(name));
         anonymous.find(|volume| volume.has_data_on(node)).map(|volume| volume.name)
@@ -305,7 +324,8 @@ impl<'a> VolumeGroup<'a> {
 }
 
 impl<'a> Member<'a> {
-    /// The service's desired and live replicas, if it has volumes or shares namespaces.
+    /// The service's replicas as possible members: those that should run, those with a live task, and those that were
+    /// scaled away but have left anonymous volumes. Empty if the service has no volumes and shares no namespaces.
     fn all(state: &'a ClusterState, service: &'a Service) -> Vec<Self> {
         let is_tied = |spec: &Arc<TaskSpec>| spec.volumes().next().is_some() || spec.shares_with().is_some();
         let anonymous = state.with_followers(service).flat_map(|service| service.anonymous_volumes.keys());
@@ -316,7 +336,9 @@ impl<'a> Member<'a> {
         let live = state.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
         let live: Vec<_> = live.filter_map(|task| Some((task.slot.clone(), &**state.task_spec(task)?))).collect();
         let should_run = !service.removing && service.one_off.is_none();
-        // Without a volume for each replica, the numbers may have gaps, and any one replica stands for the idle ones.
+        // With a volume template, each replica from 1 to the count has its own volumes. Without one, all replicas mount
+        // the same named volumes, and their numbers may have gaps. The slots of the live tasks then represent the
+        // service, or slot 1 if there are none.
         let count = match service.spec.task.has_volume_templates() {
             true => service.replicas().unwrap_or_default(),
             false => live.is_empty().into(),

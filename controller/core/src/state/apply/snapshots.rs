@@ -1,5 +1,9 @@
 //! Applies the steps of a snapshot, and expires earlier ones. Decides from the volume's epoch whether a completed
 //! snapshot is still current, and from its policy how many earlier ones stay.
+//!
+//! A *revision* is a stack as it was applied at one time, and is identified by that time. The snapshot that is taken
+//! before the next change has the data with which the revision ended. It is *marked* with the revision, in
+//! `VolumeCopy::revisions`, so that `rctl rollback --data` finds it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -170,8 +174,8 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// Marks the copy as the data with which the revision ended. An earlier snapshot loses that mark, which it has if
-    /// the change that followed it was refused.
+    /// Marks the copy as the data with which the revision ended, and removes that mark from any earlier snapshot. An
+    /// earlier one has it if it was taken for a change that was then refused, so that the revision went on.
     pub(super) fn assign_revision(&mut self, copy: &mut VolumeCopy, revision: Timestamp) {
         let earlier = self.state.copies_of(&copy.of).find(|other| other.revisions.contains(&revision)).cloned();
         if let Some(mut earlier) = earlier.map(Arc::unwrap_or_clone) {
