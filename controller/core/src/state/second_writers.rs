@@ -3,6 +3,16 @@
 //!
 //! Both checks compare the state before the command with the state after it. Services that already share storage keep
 //! doing so.
+//!
+//! | refusal | example |
+//! |---|---|
+//! | `SecondWriter` | the file renames `db` to `postgres`, and without pruning, both would write to its volume |
+//! | `SecondServer` | a new service runs the image and command of the database `db` on the same data directory |
+//! | `OneOffServer` | a one-off of `db` would start the server while `db` runs |
+//! | `ReplicasShareData` | `db` is scaled to two replicas, which would use the same data directory |
+//!
+//! A service is *absent* if it exists in the cluster, but not in the file that is being applied. A container that
+//! mounts a database's volume and runs another program, such as a dump, is not a second server.
 
 use std::sync::Arc;
 
@@ -36,8 +46,11 @@ impl<'a> DataDirectories<'a> {
         }
     }
 
-    /// The storage of the data, if `is_shared` holds for it. Without a declaration, it must hold for every directory,
-    /// because the members of a cluster may share one for their backups.
+    /// The storage of a data directory for which `is_shared` is true.
+    ///
+    /// If no data directory is declared, any mount may be the one with the data, so `is_shared` must be true for all of
+    /// them. For example, two members of a replicated database may each have their own volume, and share another for
+    /// backups.
     fn find_shared(&self, is_shared: impl Fn(&DataDirectory<'a>) -> bool) -> Option<Storage<'a>> {
         let is_certain = self.are_declared || self.directories.iter().all(&is_shared);
         self.directories.iter().find(|directory| is_certain && is_shared(directory))?.storage
@@ -102,10 +115,12 @@ impl ClusterState {
             if has_changed {
                 self.refuse_replicas_on_one_directory(before, database)?;
             }
+            // Only pairs in which the command has changed at least one service are checked.
             for other in if has_changed { &all_writers } else { &writers } {
                 if let Some(storage) = self.common_data_directory(database, other)
                     && !self.have_shared_storage(before, [database, other])
                 {
+                    // The error names the service that was running before as the first server.
                     let is_running =
                         |service: &Service| before.services.get(&service.id).is_some_and(|it| before.will_run(it));
                     let [first, second] = if is_running(other) { [other, database] } else { [database, other] };
@@ -141,6 +156,8 @@ impl ClusterState {
             (Some(earlier), Some(now)) => now <= earlier,
             (earlier, now) => earlier == now,
         };
+        // Replicas that already shared the directory may go on, if their mounts are the same and their number does not
+        // grow.
         let is_known = earlier.is_some_and(|earlier| {
             has_no_more_replicas(earlier) && earlier.task_spec().mounts == database.task_spec().mounts
         });
@@ -159,7 +176,8 @@ impl ClusterState {
         DataDirectories::new(self, database, database).find_shared(|directory| match directory.storage {
             _ if directory.is_per_replica() => false,
             Some(Storage::Remote { .. }) => true,
-            // A named volume keeps all replicas on one node, where that limit leaves the others waiting.
+            // Replicas share a node's storage only if two of them can run on that node. With a limit of one per node, a
+            // named volume does not change that: it keeps all replicas on its node, so all but one wait.
             _ => !has_one_per_node,
         })
     }
@@ -201,6 +219,8 @@ impl ClusterState {
         };
         let is_global = |service: &Service| service.spec.mode == Mode::Global;
         storage_of(one).filter(|storage| storage_of(other).any(|it| it.overlaps(*storage))).find(|storage| {
+            // A host path is a separate directory on each node, and so is a volume of global services. Two services
+            // then share it only if they can run on the same node.
             let differs_by_node = match storage {
                 Storage::Host(_) => true,
                 Storage::Volume(_) => is_global(one) && is_global(other),

@@ -1,5 +1,16 @@
 //! Names every volume or directory with data that is mounted before a change, and not after it. An image's `VOLUME`
 //! counts as a mount. Also decides whether an empty volume takes the place of that data.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | *source* | a volume, or the host directory of a bind mount |
+//! | *target* | the path in the container at which a source is mounted |
+//! | `stays` | the replica still exists after the change: its service is not removed, and it is not scaled away |
+//!
+//! For example, `db` has its data in the volume `pgdata`, and an edit changes that name to `pg-data`. No service mounts
+//! `pgdata` any more, so the plan warns that its data stays there, and says how to copy it. The target gets a volume
+//! without data, so `replaces_data` is true as well, and `rctl apply` reports the edit as a risk. If the edit only
+//! removes a mount whose target is no `VOLUME` of the image, the plan has just a warning.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -105,6 +116,7 @@ impl<'a> ServiceChange<'a> {
             || self.has_edited_tag() && self.moved_image_volume().is_some() && data::has_data(self.before, self.old)
     }
 
+    /// One entry for each source with data that the change unmounts or replaces, and for each place that has such data.
     fn left_data(&self, slots: &[SlotPlan]) -> Vec<LeftData> {
         // A scheduled job, or a service that is scaled to 0, has no slots in the plan.
         let first = [SlotPlan { slot: Slot::Replica(1), action: SlotAction::Keep, node: None, cause: None }];
@@ -135,6 +147,8 @@ impl<'a> ServiceChange<'a> {
             Source::Volume(_) => self.old.spec.volume_pins.get(target) == Some(&false),
             Source::Directory(path) => self.old.spec.pins.get(path) == Some(&false),
         };
+        // The source that the replica gets instead: that of a mount at the same target, or else the anonymous volume
+        // for a `VOLUME` of the new image. `None` if there is none, or if `x-pin: false` marks the data as disposable.
         let next = match (self.replacement(target, stays), self.new.filter(|_| stays)) {
             _ if is_disposable => None,
             // An unrelated new service may use the same path as a removed one.
@@ -149,6 +163,7 @@ impl<'a> ServiceChange<'a> {
                 .map(|path| Source::Volume(VolumeName::of_replica(&new.id, slot, path))),
             (None, None) => None,
         };
+        // Only another volume that has no data counts as empty. A bind mount never does.
         match next.filter(|next| *next != written.source) {
             Some(Source::Volume(name)) if name.is_of_replica() => {
                 let volume = self.before.anonymous_volume(&name);
@@ -202,6 +217,8 @@ impl<'a> ServiceChange<'a> {
         ))
     }
 
+    /// The sources that the replica can write to before the change: its writable mounts, and the anonymous volumes for
+    /// its image's `VOLUME`s.
     fn written(&self, slot: &Slot) -> Vec<Written<'a>> {
         let (old, mut written) = (self.old, Vec::new());
         for mount in old.spec.task.mounts.iter().filter(|mount| is_writable(old, mount)) {
@@ -219,6 +236,9 @@ impl<'a> ServiceChange<'a> {
             }
             return written;
         }
+        // The old image was not inspected, so the paths of its `VOLUME`s are unknown. The state knows anonymous volumes
+        // only by names that are derived from those paths. Deriving such a name from the target of each new mount shows
+        // which volumes the new mounts would hide.
         let mut covered = BTreeMap::new();
         for target in self.new.iter().flat_map(|new| &new.spec.task.mounts).map(Mount::target) {
             if mount_at(old, target).is_none() {
@@ -233,7 +253,8 @@ impl<'a> ServiceChange<'a> {
                 written.push(Written { source, target: covered.get(volume.name).copied(), is_uncertain: false });
             }
         }
-        // Global replicas have no records, and nor have those of agents before 0.4.0.
+        // The state has no records for the anonymous volumes of global replicas, or of agents before 0.4.0. Any new
+        // mount may then hide one.
         for (name, target) in covered.into_iter().filter(|_| recorded.is_empty()) {
             written.push(Written { source: Source::Volume(name), target: Some(target), is_uncertain: true });
         }
@@ -243,7 +264,8 @@ impl<'a> ServiceChange<'a> {
     /// Whether the service keeps the source, or another one of the stack can write to it.
     fn is_still_mounted(&self, written: &Written<'_>, slot: &Slot, stays: bool) -> bool {
         if let Some(new) = self.new {
-            // No replica has the number 0, so only the sources that all replicas share match.
+            // A replica that is scaled away leaves its own volumes unmounted, but not those that all replicas share.
+            // Slot 0, which no replica has, matches only the shared ones.
             let slot = if stays { slot } else { &Slot::Replica(0) };
             if new.spec.task.mounts.iter().any(|mount| Source::new(new, mount, slot).as_ref() == Some(&written.source))
             {
@@ -255,6 +277,7 @@ impl<'a> ServiceChange<'a> {
                 |path: &PathBuf| Source::Volume(VolumeName::of_replica(&new.id, slot, path)) == written.source;
             let is_declared =
                 self.image_volumes(new).map_or(new.has_image_volumes, |paths| paths.iter().any(is_source));
+            // An anonymous volume also stays mounted if the new image has its `VOLUME`, and no mount hides that.
             if stays && is_anonymous && is_declared && !is_covered {
                 return true;
             }
@@ -267,7 +290,7 @@ impl<'a> ServiceChange<'a> {
         services.filter(|other| other.id != self.old.id && other.is_applied() && !other.removing)
     }
 
-    /// `None`: the source has no data.
+    /// Where the source's data is. `None` if it has none.
     fn location<'s>(&self, source: &Source, slot: &'s Slot) -> Option<Location<'s>>
     where
         'a: 's,
