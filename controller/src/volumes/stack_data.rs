@@ -1,4 +1,11 @@
 //! Finds all data that a stack writes: its named and anonymous volumes, and the sources of its writable bind mounts.
+//!
+//! The result has one *item* for each volume or host path on each node. Items on one node that the same replica mounts
+//! are in one *group*, which a restore must keep together. An item's *obstacle* says why it cannot be copied now, for
+//! example because its node is unreachable.
+//!
+//! For example, `db` mounts the volume `data` and the host path `/srv/wal`, and `web` mounts `uploads`. That gives
+//! three items: the two of `db` in one group, and `uploads` in another.
 
 pub(crate) mod shared;
 
@@ -22,7 +29,8 @@ use crate::{
     volumes::survey,
 };
 
-/// An item, with the replicas that mount it. One that shares another's namespaces counts as that one.
+/// An item, with the replicas that mount it. A replica that shares another's namespaces is entered as that other
+/// replica, because both must run on one node, and so their items belong to one group.
 #[derive(Default)]
 struct Found<'a> {
     item: wire::DataItem,
@@ -83,6 +91,8 @@ fn node_obstacle(state: &ClusterState, node: &NodeId) -> Option<String> {
 }
 
 impl<'a> Found<'a> {
+    /// Records that the service's replicas in `slots` mount the item. `target` is the path in the container, or `None`
+    /// if they mount only a part of the item, or if the image declares the volume.
     fn add_mount(&mut self, service: &'a Service, slots: impl IntoIterator<Item = Slot>, target: Option<&Path>) {
         let name = &service.id.name;
         let mount = wire::DataMount { service: name.to_string(), target: target.map(|it| it.display().to_string()) };
@@ -158,7 +168,8 @@ impl<'a> Stack<'a> {
         all
     }
 
-    /// The nodes are asked, because the state learns of a first write late, and has no records for global services.
+    /// One item for each anonymous volume on its replica's last node. The nodes are asked for their volumes, because
+    /// the state learns of a first write only later, and has no records for global services.
     async fn anonymous_volumes(&self) -> Result<Vec<Found<'a>>, NodeRequestError> {
         let (state, mut replicas) = (self.state, Vec::new());
         for &service in &self.services {
@@ -187,12 +198,14 @@ impl<'a> Stack<'a> {
             }
             volumes.retain(|name, _| name.as_str().starts_with(&prefix));
             if volumes.is_empty() && service.has_anonymous_volumes() && !reports.contains_key(node) {
-                // Only the node knows their names.
+                // The node is unreachable, and the state has no records of the replica's volumes. One item, named after
+                // their common prefix, stands for them, so that their obstacle is reported.
                 volumes.extend(VolumeName::new(prefix).ok().map(|name| (name, true)));
             }
             for (name, is_written) in volumes {
                 let is_per_node = matches!(slot, Slot::Node(_));
-                // An empty volume belongs in a backup, so that a restore undoes the writes that come later.
+                // A backup skips a volume that was never written only if it is scratch or its node is unreachable. Any
+                // other empty volume is included, so that a restore undoes the writes that come later.
                 let is_unwritten =
                     !is_written && (service.is_scratch_volume(&name, slot) || !reports.contains_key(node));
                 let item = wire::DataItem { is_per_node, is_unwritten, ..volume_item(state, &name, node) };
@@ -215,6 +228,7 @@ impl<'a> Stack<'a> {
         self.slots(service).into_iter().filter_map(holder).collect()
     }
 
+    /// One item for each source of a writable bind mount, on each node where a replica has last used it.
     async fn host_paths(&self) -> Result<Vec<Found<'a>>, NodeRequestError> {
         let mut places: BTreeMap<&Path, BTreeSet<NodeId>> = BTreeMap::new();
         for &service in &self.services {
@@ -288,7 +302,8 @@ pub(crate) async fn inspect_path(
     }
 }
 
-/// Gives items that are tied, directly or through others, the same number.
+/// Numbers the groups: two items get the same number if a replica mounts both on one node, or if other items connect
+/// them in this way.
 fn grouped(found: Vec<Found<'_>>) -> Vec<wire::DataItem> {
     let mut groups: Vec<u32> = (0..).take(found.len()).collect();
     for (index, one) in found.iter().enumerate() {

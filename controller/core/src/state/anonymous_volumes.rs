@@ -3,6 +3,19 @@
 //! A replica's current volumes are on the node where it last ran, or to which they were moved. Other nodes may have
 //! earlier ones under the same names. Agents before 0.4.0 report none, so a missing record does not mean that there is
 //! no data.
+//!
+//! An *anonymous volume* belongs to one replica, and comes from a mount without a name or from an image's `VOLUME`.
+//! Many hold nothing of value, so the rules distinguish:
+//!
+//! | term | meaning |
+//! |---|---|
+//! | *written* | the node has reported that the replica has written to the volume |
+//! | *scratch* | its content can be lost: it has `x-pin: false`, or no `x-pin` and a path such as `/tmp` |
+//! | *has data* | it is not scratch, and is written or has `x-pin: true` |
+//! | *may have data* | it has data, or its program may write some at any moment, as when it stops |
+//!
+//! For example, `cache.1` writes to `/data` on node `a`, and later starts on node `b`. The volume's record then lists
+//! both nodes. The current volume is the one on `b`, and the one on `a` is reported as data that was left behind.
 
 use std::{
     collections::BTreeMap,
@@ -20,12 +33,13 @@ use serde::{Deserialize, Serialize};
 use super::{ClusterState, MissedSnapshots, Service};
 use crate::protocol::ANONYMOUS_VOLUMES;
 
-/// What remains of a replica's last started task once that is removed.
+/// The node on which a replica last started, and which therefore has its anonymous volumes. It is stored when the task
+/// that shows this is removed from the state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastNode {
     pub node: NodeId,
-    /// Earlier tasks of the slot that had started and were still stored, such as a failed one that is kept for
-    /// inspection.
+    /// Older tasks of the slot that had started and were still stored, such as a failed one that is kept for
+    /// inspection. They must not be mistaken for the task that started last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub supersedes: Vec<TaskId>,
 }
@@ -69,7 +83,8 @@ impl ReplicaVolume<'_> {
         self.is_written_or_pinned_on(node) && !self.is_scratch()
     }
 
-    /// [`Self::has_data_on`] without the rule for paths, which entries before release 0.8.0 were applied without.
+    /// Like [`Self::has_data_on`], but a path such as `/tmp` does not make the volume scratch. Releases before 0.8.0
+    /// had no such rule, and their log entries must still have the same result.
     pub(super) fn is_written_or_pinned_on(&self, node: &NodeId) -> bool {
         self.record.nodes.get(node).is_some_and(|is_written| self.pin().unwrap_or(*is_written))
     }
@@ -172,7 +187,7 @@ impl ClusterState {
         others.filter(|other| other.spec.task.shares_with() == Some(&service.id.name)).chain([service])
     }
 
-    /// The anonymous volumes of the replica and of its followers.
+    /// The anonymous volumes of the replica, and of the replicas that share its namespaces.
     pub fn anonymous_volumes<'a>(&'a self, service: &Service, slot: &Slot) -> Vec<ReplicaVolume<'a>> {
         self.with_followers(service).flat_map(|service| self.replica_anonymous_volumes(service, slot)).collect()
     }
@@ -208,7 +223,8 @@ impl ClusterState {
         }
         for (name, record) in self.services.values().flat_map(|service| &service.anonymous_volumes) {
             let is_missing = record.nodes.contains_key(node) && !listed.contains_key(name);
-            // Required data stays on record, so that its replica waits instead of starting empty.
+            // If the node has lost a volume that its replica needs, the record stays, so that the replica waits instead
+            // of starting with an empty one.
             if is_missing && !self.requires_anonymous_data(name, node) {
                 changes.push((node.clone(), name.clone(), None));
             }

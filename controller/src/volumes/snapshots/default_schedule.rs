@@ -1,4 +1,12 @@
 //! Decides which volumes need a default copy, when, and on which nodes, and says why a volume has none. Pure.
+//!
+//! A *default copy* is the one snapshot on another node that a volume with data gets if it has no `x-snapshots`. To
+//! finish a copy, the node freezes the containers that write to the volume. The *pause* is the longest time for which
+//! it may do so: 1 s at first, and 10 s for a volume for which that has been too short twice.
+//!
+//! For example, with the default intervals, a new volume gets its first copy when it is five minutes old and its
+//! replicas are up, and then one every hour. After failed attempts, the next follows in 1, 4 and 16 minutes, and then
+//! hourly. A volume that needs the long pause is copied only once a day.
 
 #[cfg(test)]
 mod tests;
@@ -180,6 +188,8 @@ impl<'a> DefaultSchedule<'a> {
         volumes.filter(|name| self.is_due(name, past_attempts.get(*name))).collect()
     }
 
+    /// Whether the volume should be copied now: it has no default copy yet, or that is too old, is on a node that no
+    /// longer suits, or is from before a move or a revert.
     fn is_due(&self, name: &VolumeName, past: Option<&PastAttempts>) -> bool {
         let Ok((owner, nodes)) = self.check(name) else { return false };
         if past.is_some_and(|past| past.is_backing_off(self.intervals, self.now)) {
@@ -197,8 +207,9 @@ impl<'a> DefaultSchedule<'a> {
         since.is_some_and(|since| is_recent(since, self.intervals.settling, self.now))
     }
 
-    /// A database cannot start from half of its initial files, and a quick try needs no copy. So the first copy waits
-    /// for the volume's age, and for its replicas to be up. It waits for one interval at most.
+    /// Whether the volume is ready for its first copy. A copy of a database that is still creating its files could not
+    /// be started, and a volume that is removed again after a few minutes needs none. So the volume must have the age
+    /// `settling`, and its replicas must be up. From the age `regular` on, it is copied even if they are not.
     fn is_initialized(&self, name: &VolumeName, owner: &NodeId) -> bool {
         let created = match self.state.anonymous_volume(name) {
             Some(volume) => volume.service.created,
@@ -228,6 +239,8 @@ impl<'a> DefaultSchedule<'a> {
         Ok(nodes)
     }
 
+    /// The other Ready nodes that may store a copy of these volumes. They must meet the label constraints of the
+    /// services that use the volumes. Other kinds of constraints do not apply to copies.
     fn suitable_nodes(&self, volumes: &BTreeSet<VolumeName>, owner: &NodeId) -> Result<Vec<NodeId>, Obstacle> {
         let state = self.state;
         let others = state.snapshot_nodes(owner).into_iter().filter(|node| *node != owner && state.node_is_ready(node));
