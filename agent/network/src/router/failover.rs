@@ -1,4 +1,16 @@
 //! The router's part of [`crate::failover`]: which hosts are unresponsive, and which addresses were released.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | *peer* | another host with containers to which this host has routes |
+//! | *round* | one call of `probe_peers`, which reads the replies to earlier probes and sends the next |
+//! | *unresponsive* | a peer has not replied for a few rounds, so new connections prefer other replicas |
+//! | *failed* | a peer has not replied for many rounds, so its established connections may be ended too |
+//! | *released* | an address whose container is gone or replaced, or on a failed host. Its connections are checked |
+//! | *withdrawn*, *announced* | a container that does not serve, or does, according to its own host |
+//!
+//! Normally the leader tells each host which containers serve. While there is no leader, the hosts send each other
+//! withdrawals and announcements instead, on the socket of the probes.
 
 use std::{collections::BTreeSet, fs::File, io, net::Ipv4Addr};
 
@@ -34,6 +46,7 @@ impl Router {
             .filter(|(address, host)| host.silent && peers.contains(address));
         let down = down.map(|(address, _)| *address).collect_set();
         routing.liveness.set_peers(peers, down);
+        // There is a leader, whose information replaces what the hosts have announced.
         if routing.directory.remote_hosts.announced.is_none() {
             self.announcements.send_if_modified(|known| !std::mem::take(known).is_empty());
         }
@@ -83,6 +96,7 @@ impl Router {
         Ok(backends::replaceable(&routing.directory, &routing.unresponsive_addresses()))
     }
 
+    /// Queues the addresses for `take_released`.
     pub(super) fn release(&self, addresses: impl Iterator<Item = Ipv4Addr>) {
         self.released.send_if_modified(|released| {
             released.extend(addresses);
@@ -139,7 +153,7 @@ impl Routing {
     /// The addresses of the containers that are withdrawn, or on unresponsive hosts.
     pub(super) fn unresponsive_addresses(&self) -> BTreeSet<Ipv4Addr> {
         let mut addresses = self.addresses_on(&self.liveness.unresponsive());
-        // The address may have moved to this host since.
+        // A withdrawn address counts only while it belongs to another host. A local container may have got it since.
         addresses.extend(
             self.liveness
                 .withdrawn()
@@ -163,6 +177,8 @@ impl Routing {
         routes.filter(|(_, host)| hosts.contains(host)).map(|(address, _)| *address).collect_set()
     }
 
+    /// Runs one round: sends this host's withdrawals and announcements, reads those of the others and their replies,
+    /// and sends the next probes.
     fn exchange_probes(&mut self, known_announcements: &watch::Sender<Announcements>) -> io::Result<()> {
         let Some(OpenRouter { netns, netfilter, v6, tunnel: Some(tunnel), .. }) = &mut self.router else {
             return Ok(());
@@ -185,7 +201,8 @@ impl Routing {
             });
         }
         withdrawals.retain(|(host, container)| routes.get(container) == Some(host));
-        // The host may be shutting down, and then sends no more of them.
+        // A host that withdraws containers is probed, because it may be shutting down. Its withdrawals then stop and
+        // expire, and it must count as unresponsive by that time.
         contacted.extend(withdrawals.iter().map(|(host, _)| host));
         self.liveness.renew_withdrawals(withdrawals.into_iter().map(|(_, container)| container));
         self.liveness.next_round(&replies, &contacted).into_iter().try_for_each(|host| socket.probe(host))
