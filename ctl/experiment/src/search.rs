@@ -4,6 +4,13 @@
 //! 2. The rest of the warm-up runs below that throughput.
 //! 3. Steps move away from it in growing strides, until one rate has passed and a higher one has missed.
 //! 4. The range between those is bisected.
+//!
+//! A *probe* is a trial with closed-loop users, and a *step* is a trial at a fixed rate. Steps use only the rates
+//! 10^(n/60) per second, and the code calls n a rate's *number*. A *stride* is a difference between such numbers.
+//!
+//! For example, the probes reach 1,000 requests per second, which has the number 180. The steps at 177 (891 per second)
+//! and 180 pass, and the one at 186 (1,259) misses the limit. Bisection then tries 183 (1,122), which passes, and 184
+//! (1,166), which misses. The highest rate that has passed is 1,122 per second.
 
 use std::{ops::Range, time::Duration};
 
@@ -11,11 +18,13 @@ use crate::{MAX_RATE, MAX_USERS, measured::Responses, record::Limit, schedule::P
 
 /// Rates are numbered, 3.9 % apart, so that repetitions measure at the same ones.
 const RATES_PER_DECADE: f64 = 60.0;
-/// In those numbers: 12 %, and a factor of 2.5.
+/// The first stride changes the rate by 12 %. Each further one is twice as long, up to a factor of 2.5 in the rate.
 const FIRST_STRIDE: i32 = 3;
 const MAX_STRIDE: i32 = 24;
+/// Each probe has this many times the users of the one before.
 const USERS_FACTOR: u32 = 4;
-/// The service is saturated if that many times the users get less than this many times the responses.
+/// The service is saturated, and probing ends, if the additional users do not multiply the throughput by more than
+/// this.
 const MIN_GAIN: f64 = 2.0;
 /// A closed-loop trial lasts for this many response times, and a step for more, because responses that arrive after its
 /// end do not count.
@@ -46,7 +55,7 @@ pub enum Trial {
 pub enum TrialResult {
     Passed,
     Missed,
-    /// The generator may be to blame, however often it tries.
+    /// The load generator may have been the bottleneck, so the trial says nothing about the service.
     Inconclusive,
 }
 
@@ -68,6 +77,7 @@ pub struct Search<'a> {
     closed_loop_throughput: f64,
     /// The number of the highest rate that has passed, with its throughput.
     passed: Option<(i32, f64)>,
+    /// The number of the lowest rate that has missed the limit, or was inconclusive.
     missed: Option<i32>,
     stride: i32,
     has_failures: bool,
@@ -131,7 +141,11 @@ impl<'a> Search<'a> {
         self.passed.map(|(number, _)| rate(number))
     }
 
-    /// The throughput at that rate, but no more than the number of requests can prove.
+    /// The throughput at the highest rate that has passed, but no more than the number of requests can prove.
+    ///
+    /// A short trial may complete more requests by chance than the service can sustain. A count of n is therefore
+    /// divided by 1 + 3/√n, which allows for three standard deviations: 100 requests in 10 s prove only 7.7 per second.
+    /// The fastest trials are pooled, as many as give the highest such bound, and the result may exceed that by 2 %.
     pub fn capacity(&self) -> Option<f64> {
         let mut trials = self.completions.clone();
         trials.sort_by(|a, b| (b.0 / b.1).total_cmp(&(a.0 / a.1)));
@@ -146,6 +160,7 @@ impl<'a> Search<'a> {
     fn after_probe(&mut self, users: u32, responses: &Responses, verdict: TrialResult) -> Phase {
         if users == 1 {
             self.response_time = responses.mean_latency();
+            // The service is so slow that this probe was too short for its response time, so it is repeated for longer.
             if self.probe_length() > 2 * responses.length {
                 return Phase::Probing { users };
             }
@@ -167,6 +182,8 @@ impl<'a> Search<'a> {
         self.step_at(number(self.closed_loop_throughput).saturating_sub(FIRST_STRIDE))
     }
 
+    /// Stores the new bounds, and chooses the next rate: midway between them if both are known, or else one stride
+    /// beyond the known one. The search is done when the bounds are adjacent, or the range of rates is exhausted.
     fn narrow(&mut self, passed: Option<(i32, f64)>, missed: Option<i32>) -> Phase {
         let stride = self.stride;
         (self.passed, self.missed, self.stride) = (passed, missed, MAX_STRIDE.min(2 * stride));
@@ -182,7 +199,8 @@ impl<'a> Search<'a> {
         Phase::Stepping { number: wanted.clamp(self.lowest(), number(MAX_RATE)), passes: 0, misses: 0 }
     }
 
-    /// One request per second, or less for a service that is so slow, but at least one in each `step`.
+    /// The number of the lowest rate to try: one request per second, or less for a very slow service, but at least one
+    /// request in each `step`.
     fn lowest(&self) -> i32 {
         number((self.closed_loop_throughput * LOWEST_LOAD).min(1.0).max(1.0 / self.pace.step.as_secs_f64()))
     }
@@ -201,6 +219,7 @@ impl<'a> Search<'a> {
             .saturating_sub(Duration::from_secs_f64(self.completions.iter().map(|(_, seconds)| seconds).sum()))
     }
 
+    /// A step lasts longer than `step` if it would otherwise have too few requests, or span too few response times.
     fn step_length(&self, rate: f64) -> Duration {
         let (step, needed) = (self.pace.step.as_secs_f64(), self.limit.needed(self.has_failures) as f64);
         let requests = needed.max(AMPLE_RATE.max(needed) * step);
