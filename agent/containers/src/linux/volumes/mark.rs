@@ -1,5 +1,13 @@
 //! The mark file next to a volume's data distinguishes it from another directory of the same name: one on a new disk,
 //! one from before a restore, or one whose data was abandoned.
+//!
+//! A volume's *home* is the directory that contains `data` and `mark`. The mark stores an *epoch*: a version of the
+//! cluster's state, which identifies this data. The leader sends the epoch that it expects in a `VolumeIdentity`.
+//!
+//! For example, the leader expects `db` with epoch 40, and knows that this node has had its data. If `data` is absent,
+//! or is marked with epoch 12, mounting fails, so that the database does not start with empty or other data. If the
+//! identity also says that data before epoch 40 was abandoned, the home with epoch 12 is first renamed to
+//! `db-abandoned-40`.
 
 use std::{
     fs::{self, File},
@@ -21,7 +29,8 @@ use crate::linux::disk::private_dir;
 const MARK: &str = "mark";
 /// Characters of a volume's name that are kept in the name of its abandoned or replaced data, which must be valid too.
 const MAX_KEPT_NAME: usize = 64;
-/// More for an anonymous volume, whose name differs from those of its replica's others only at the end.
+/// The same limit for an anonymous volume. It is higher, because the names of one replica's anonymous volumes differ
+/// only at their ends.
 const MAX_KEPT_ANONYMOUS_NAME: usize = 185;
 
 /// How the name of a volume's abandoned or replaced data begins.
@@ -76,6 +85,8 @@ impl Volumes {
         let _guard = self.marking.lock();
         let (home, data) = (self.home(name), self.home(name).join("data"));
         let mark = identity.map(|identity| self.current_mark(name, identity)).transpose()?.flatten();
+        // The existing data must match in two cases: the leader knows that this node has had the data, or the mark
+        // shows that a user has mounted another file system for it. Otherwise the volume may start empty.
         if let Some(identity) = identity
             .filter(|identity| identity.filled || mark.is_some_and(|mark| mark.epoch == identity.epoch && mark.mounted))
             && let Some(found) = self.describe_mismatch(name, identity, mark)
@@ -101,7 +112,8 @@ impl Volumes {
         let (path, file) = (data.display(), file.display());
         match mark {
             _ if !data.is_dir() => Some(format!("{path} does not exist on node {node}")),
-            // An anonymous volume outlives its record, which ends with its service.
+            // An anonymous volume may have another epoch: its record ends with its service, but its data stays on disk
+            // for a service that is created again.
             Some(Mark { epoch, .. }) if epoch != identity.epoch && !name.is_of_replica() => {
                 Some(format!("{path} on node {node} is another volume of that name (delete {file} to use it anyway)"))
             }

@@ -18,7 +18,7 @@ use roster_sync::{Incoming, Outgoing, SyncError};
 use super::{VolumeError, Volumes, failed, import, kept, mark::Mark, mounts_of};
 use crate::linux::disk::private_dir;
 
-/// A copy leaves a twentieth of the disk free for the node's other data, but no more than this.
+/// A copy leaves a twentieth of the disk free for the node's other data. This is the upper limit of that reserve.
 const MAX_RESERVE: u64 = 1 << 30;
 /// A snapshot leaves more, because it runs unattended, and the node's volumes must still be able to grow.
 const SNAPSHOT_RESERVE_FACTOR: u64 = 3;
@@ -83,7 +83,8 @@ impl VolumeMoves {
         Ok(found.map(|pid| format!("process {pid} still has volume {name} mounted")))
     }
 
-    /// Fails unless the disk has space for copies of this size. Returns the space that must stay free.
+    /// Fails unless the disk has space for `copies`, which need `bytes` in total. What these copies already contain
+    /// counts as available, because the transfer reuses it. Returns the space that must stay free.
     pub fn check_space(&self, copies: &[VolumeName], bytes: u64, purpose: CopyPurpose) -> Result<u64, VolumeError> {
         let measure = || -> io::Result<(u64, u64)> {
             private_dir(&self.0.dir)?;

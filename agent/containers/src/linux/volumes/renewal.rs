@@ -1,5 +1,9 @@
 //! Empties an anonymous volume that only has the files of an earlier image, so that it gets those of the present one.
 //! Compose files use such volumes to keep a directory of the image, such as `node_modules`, visible below a bind mount.
+//!
+//! For example, a replica's volume at `/app/node_modules` was filled from `app:1`, and the replica now starts with
+//! `app:2`. If no container has written to the volume or still has it mounted, it is emptied. Otherwise it keeps its
+//! files.
 
 use std::{
     collections::BTreeSet,
@@ -14,8 +18,9 @@ use sha2::{Digest, Sha256};
 use super::{mounts_of, replace::inherit_permissions, written};
 use crate::linux::disk::private_dir;
 
-/// Identifies the image that the volume's files came from, and then their paths.
+/// The file beside `data` with two digests: that of the image which filled the volume, and that of its files' paths.
 const RECORD: &str = "image";
+/// The directory beside `data` in which the earlier image's files are deleted.
 const OUTDATED: &str = "outdated";
 
 pub(super) fn record_image(home: &Path, layers: &[PathBuf]) -> io::Result<()> {
@@ -28,7 +33,7 @@ pub(super) fn empty_if_outdated(home: &Path, layers: &[PathBuf]) -> io::Result<(
         fs::remove_dir_all(&outdated)?;
     }
     let record = match fs::read_to_string(home.join(RECORD)) {
-        // An earlier release filled it, perhaps from this very image.
+        // A release that wrote no record has filled the volume, perhaps from the present image, so it keeps its files.
         Err(error) if error.kind() == io::ErrorKind::NotFound && written::has_only_initial_files(home) => {
             return record_image(home, layers);
         }
@@ -43,7 +48,8 @@ pub(super) fn empty_if_outdated(home: &Path, layers: &[PathBuf]) -> io::Result<(
     if mounts_of::container_with(&data)?.is_some() {
         return Ok(());
     }
-    // An exchange, because a half-deleted volume would count as written.
+    // `data` is exchanged for an empty directory in one step. If its files were deleted in place, a crash could leave
+    // some of them, and the volume would then count as written to.
     private_dir(&outdated)?;
     inherit_permissions(&data, &File::open(&outdated)?)?;
     renameat2(AT_FDCWD, &outdated, AT_FDCWD, &data, RenameFlags::RENAME_EXCHANGE)?;
@@ -51,7 +57,8 @@ pub(super) fn empty_if_outdated(home: &Path, layers: &[PathBuf]) -> io::Result<(
     fs::remove_dir_all(&outdated)
 }
 
-/// Shows that no file was moved to another directory, which [`written`] does not notice.
+/// The digest of the paths of all files and symlinks. It changes when a container moves a file to another directory,
+/// which [`written`] does not notice.
 fn paths_digest(data: &Path) -> io::Result<String> {
     let (mut files, mut directories) = (BTreeSet::new(), vec![PathBuf::new()]);
     while let Some(directory) = directories.pop() {
