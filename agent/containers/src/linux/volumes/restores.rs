@@ -1,11 +1,22 @@
-//! A node's part in a restore: it stages the new data beside a volume or a bind mount's source, and later puts it in
-//! place. The disk alone tells how far a switch has come, so the leader can repeat it after a crash.
+//! Carries out a restore on this node, for one volume or one source of a bind mount at a time.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | *part* | one such volume or source, described by a `Replacement` |
+//! | *stage* | to extract the new data into a directory beside the target, while containers still use the old data |
+//! | *switch* | to rename the old data away, and the new data into its place |
+//! | *kept* | the old data after the switch. It stays on disk, so that the restore can be undone |
+//!
+//! The disk alone tells how far a switch has come, so the leader can repeat it after a crash:
 //!
 //! ```text
 //! DATA/volumes/.restore-LABEL/files     the staged data of a volume
-//! DATA/volumes/.restore-LABEL/begun     the switch has found the new data, so its absence means that it is in place
-//! DATA/volumes/NAME-replaced-NUMBER     what it has replaced
+//! DATA/volumes/.restore-LABEL/begun     written before the first rename, once the new data was found
+//! DATA/volumes/NAME-replaced-NUMBER     the kept data
 //! ```
+//!
+//! For example, a repeated switch finds no `files`. If `begun` exists, the first attempt has already put them in place,
+//! and the switch succeeds. Without `begun`, the staged data was lost, and the switch fails.
 
 mod host_path;
 #[cfg(test)]
@@ -49,9 +60,9 @@ pub struct Replacement {
     pub target: Target,
     /// Names the staging directory. It has only letters, digits and `-`.
     pub label: String,
-    /// Ends the name of the old content.
+    /// The NUMBER at the end of the kept data's name.
     pub number: u64,
-    /// The old content of an earlier switch, which takes the place of staged data.
+    /// For an undo: the kept data of an earlier switch, which is used instead of staged data.
     pub source: Option<String>,
 }
 
@@ -87,7 +98,8 @@ impl Restores {
         host_path::inspect(&self.0, path, is_file, lists_files)
     }
 
-    /// Extracts the archive. That of a file has the one entry `files`. A failure leaves nothing behind.
+    /// Extracts the archive into the staging directory. If the target is a single file, the archive has only the entry
+    /// `files`. A failure leaves nothing behind.
     pub fn stage(&self, part: &Replacement, layout: Option<ImportLayout>, from: impl Read) -> Result<(), VolumeError> {
         self.with_lock(part, || {
             self.remove_staging(part)?;
@@ -172,7 +184,7 @@ impl Restores {
         self.with_lock(part, || self.remove_staging(part))
     }
 
-    /// The thread of a cancelled request may still be working on the part.
+    /// Runs `work` under the part's lock, because the thread of a cancelled request may still be working on the part.
     fn with_lock<T>(&self, part: &Replacement, work: impl FnOnce() -> T) -> T {
         self.0.imports.running.with(&VolumeName::of_backup(&part.label), work)
     }

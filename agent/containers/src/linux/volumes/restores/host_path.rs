@@ -1,8 +1,17 @@
-//! Replaces the source of a bind mount.
+//! Replaces the source of a bind mount during a restore. The parent module defines the terms.
 //!
-//! A directory is not exchanged for another one, because it may be a mount point or a user's working directory. Its
-//! entries move to `NAME.replaced-NUMBER` beside it. The new data is then renamed to the incoming directory, which marks
-//! that this has happened, and its entries move from there.
+//! A file is replaced by two renames. A directory is not exchanged for another one, because it may be a mount point or
+//! a user's working directory, so its entries are moved instead. For example, the switch of `/srv/app` does this in
+//! `/srv`:
+//!
+//! ```text
+//! 1. app/*                            ->  app.replaced-NUMBER/
+//! 2. .roster-import-LABEL/files       ->  .roster-import-LABEL-incoming
+//! 3. .roster-import-LABEL-incoming/*  ->  app/
+//! ```
+//!
+//! Step 2 records that step 1 is complete. A switch that is repeated after a crash in step 3 finds no staged data, and
+//! so does not mistake the new entries in `app` for old ones.
 
 use std::{
     cmp::Reverse,
@@ -87,7 +96,8 @@ pub(super) fn inspect(
     })
 }
 
-/// The files with the latest changes, newest first. Their order does not depend on the clock of the backup's host.
+/// The files below `top` with the latest changes, newest first. They are ordered by ctime, which this host sets,
+/// because a restored file's mtime comes from the clock of the host that the backup was made on.
 fn recent_files(top: &Path) -> io::Result<Vec<wire::RecentFile>> {
     let (mut newest, mut directories, mut searched) = (BinaryHeap::new(), vec![PathBuf::new()], 0);
     while searched < MAX_SEARCHED_ENTRIES
@@ -221,7 +231,8 @@ impl<'a> PathSwitch<'a> {
         switch().map_err(self.failed())
     }
 
-    /// Returns whether the target is a directory that stays. The new data is `name` in `parent`.
+    /// Moves the old content to the kept name. The new data is `name` in `parent`. Returns true if the target is an
+    /// existing directory, which stays and receives the new entries, and false if the new data can take its name.
     fn set_old_content_aside(&self, place: &File, parent: &File, name: &OsStr) -> io::Result<bool> {
         let root = match File::open(self.target) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
@@ -231,6 +242,7 @@ impl<'a> PathSwitch<'a> {
             renameat(place, self.name(), place, &*self.kept_name())?;
             return Ok(false);
         }
+        // The target's own Git repository stays, so the one from the backup is deleted.
         if self.part.source.is_none() && fd::stat_at(&root, GIT_DIRECTORY.as_ref())?.is_some() {
             remove::remove(fd::open_dir_at(parent, name)?, Path::new(GIT_DIRECTORY)).map_err(io::Error::other)?;
         }
