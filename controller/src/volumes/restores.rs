@@ -1,5 +1,16 @@
 //! Takes each restore from phase to phase. The phase is in the log, so the next leader continues from there.
 //!
+//! | term | meaning |
+//! |---|---|
+//! | *part* | a host path, or a volume without one owning node. Other volumes are replaced by reverts |
+//! | *submitted* | the request that began the restore has added all its data |
+//! | *switch* | the one log entry that makes all of the new data take effect |
+//! | *decided* | the restore has switched or was abandoned |
+//! | *settled* | a part's node has deleted its staging directory, after a switch or an abort |
+//!
+//! For example, a restore replaces `/srv/uploads` on h2. Once it is submitted, the leader has h2 check the staged data,
+//! stops the services, and proposes the switch. It then has h2 put the data in place, and settles the part.
+//!
 //! A failure before the switch abandons the restore, and its services start again with their old data. After the
 //! switch, each node is asked until it has put its part in place.
 
@@ -162,6 +173,8 @@ impl Restores {
         self.cluster.read().restores.get(&id).filter(|restore| restore.may_abort()).cloned()
     }
 
+    /// Whether the restore has been failing for its whole retry timeout. Progress of any of its reverts restarts that
+    /// time.
     fn has_stalled(&self, restore: &Restore, failing_since: Instant) -> bool {
         let progress = restore.volumes.values().filter_map(|volume| self.moves.progress(volume.move_id).last_progress);
         let timeout = if restore.phase == MovePhase::Copying { COPYING_RETRY_TIMEOUT } else { STOPPED_RETRY_TIMEOUT };
@@ -243,7 +256,8 @@ impl Restores {
     async fn settle_part(&self, restore: &Restore, index: usize, part: &LocalPart) -> Result<(), Failure> {
         if restore.phase == MovePhase::Switching && !part.is_switched {
             let kept = self.send_order(restore, index, part, Step::Switch).await?;
-            // The nodes are searched only at certain events, and a revert needs the record.
+            // Record the replaced data as a copy now, because a revert to it needs that record. The leader otherwise
+            // searches a node for unrecorded copies only at certain events.
             if part.volume().is_some() {
                 super::found_copies::search(&self.cluster, &self.broker, &part.node, kept.as_deref()).await?;
             }
@@ -253,7 +267,8 @@ impl Restores {
         self.step(restore, RestoreStep::Settle { part: index }).await
     }
 
-    /// Returns the old content, after a switch that has replaced any.
+    /// Has the part's node carry out the step. After a switch that has replaced data, returns the volume or path under
+    /// which the node keeps that data.
     async fn send_order(
         &self,
         restore: &Restore,

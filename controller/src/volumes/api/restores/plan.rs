@@ -1,4 +1,10 @@
 //! Chooses the nodes for a restore, and finds what would make it fail, before anything is sent or stopped.
+//!
+//! An *item* is one volume or bind mount source in the backup. Its *obstacle* is the reason why it cannot be restored
+//! now. Obstacles are returned in the plan instead of as errors, so that the client can show several at once.
+//!
+//! For example, two items of 6 GiB go to one file system with 10 GiB of usable space. Both are staged beside the
+//! present data before either replaces it, so the second gets an obstacle.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -57,11 +63,11 @@ pub(in crate::volumes::api) async fn plan(
     Ok(plan)
 }
 
-/// Checks items one after another, and remembers what they take.
+/// Checks items one after another, and remembers the disk space and the host paths that the earlier ones use.
 struct Checker<'a> {
     state: &'a ClusterState,
     stack: &'a StackName,
-    /// The bytes that are staged on each file system of each node.
+    /// The bytes that will be staged on each file system, by node and device number.
     used: BTreeMap<(NodeId, u64), u64>,
     /// The items that go to host paths.
     directories: Vec<(&'a Item, wire::RestoreTarget)>,
@@ -106,7 +112,8 @@ impl<'a> Checker<'a> {
     }
 }
 
-/// Whether two items go to the same host path, or one goes inside the other. Their nodes would switch them at once.
+/// Whether two items go to the same host path, or one goes inside the other, so that their switches would interfere.
+/// Paths on different nodes overlap only if the nodes share the files, as through a file server.
 fn overlap(item: &Item, target: &wire::RestoreTarget, other: &Item, other_target: &wire::RestoreTarget) -> bool {
     let (path, other_path) = (Path::new(&target.resolved_path), Path::new(&other_target.resolved_path));
     if target.resolved_path.is_empty() || !path.starts_with(other_path) && !other_path.starts_with(path) {
@@ -150,7 +157,8 @@ pub(super) fn local_part(item: &Item, found: &wire::RestoreTarget) -> LocalPart 
     LocalPart::new(item.node.clone(), target, item.is_per_node)
 }
 
-/// What the state, the planner and the nodes' disks say about the nodes.
+/// Collects what `Nodes::assign` needs to choose a node for each item. Constraints, reservations and free space matter
+/// only for items that have no present data on a node, so they are left out if there are none.
 async fn nodes(
     api: &VolumesApi,
     state: &ClusterState,
@@ -218,7 +226,8 @@ async fn holders(
         let recorded = state.volumes.get(name).map(|volume| volume.all_nodes()).unwrap_or_default();
         let nodes = holders.entry(item.location.clone()).or_default();
         nodes.extend(recorded.into_iter().cloned());
-        // Other nodes than its replica's may have an earlier anonymous volume of the same name.
+        // The disks are searched only for volumes without a known node. Otherwise, an earlier anonymous volume of the
+        // same name on another node would count as the replica's data.
         if nodes.is_empty() {
             unrecorded.push(name.clone());
         }

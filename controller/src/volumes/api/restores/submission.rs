@@ -1,4 +1,5 @@
-//! The part of a restore that depends on its request: from its beginning until all its data has been added.
+//! The first stage of a restore, which lasts only as long as the client's request: it begins the restore, passes the
+//! uploaded archives to the nodes, and *submits* the restore. From then on, the leader continues without the client.
 
 use std::sync::Arc;
 
@@ -90,7 +91,8 @@ impl<'a> Submission<'a> {
         };
         match upload::send(&self.api.broker, node, Request::Restore(order), archive).await {
             Ok(_) => Ok(()),
-            // A client must not take a node's full disk for a controller that it should try again.
+            // A client takes `Unavailable` to mean that it should retry with a controller. Here the failure is the
+            // node's, so it gets another code.
             Err(status) if status.code() == tonic::Code::Unavailable => {
                 Err(Status::failed_precondition(format!("{title}: {}", status.message())))
             }

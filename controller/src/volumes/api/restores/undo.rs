@@ -1,4 +1,8 @@
-//! Undoes a stack's last restore with another one, whose data is what the first has kept.
+//! Undoes a stack's last restore. A restore that has not switched yet is aborted. A completed one is undone by a second
+//! restore, whose new data is the *kept* data: what the first one replaced and left on the nodes.
+//!
+//! For example, a restore has replaced the volume `db`, and has created `/srv/uploads`, which did not exist. The undo
+//! reverts `db` to its kept copy. Nothing was kept of `/srv/uploads`, so the undo restores an empty archive there.
 
 use std::{future::ready, sync::Arc};
 
@@ -29,7 +33,7 @@ struct Undo<'a> {
     plan: RestorePlan,
     /// The kept data of volumes with an owner.
     copies: Vec<&'a Arc<VolumeCopy>>,
-    /// What had no data before, and so becomes empty.
+    /// The volumes and directories that had no data before the last restore, and so become empty.
     emptied: Vec<Destination>,
 }
 
@@ -127,7 +131,8 @@ impl<'a> Undo<'a> {
     fn add_volume(&mut self, name: &VolumeName, node: &NodeId, kept: Option<&str>) -> Result<(), Status> {
         self.require_node(name, node)?;
         let Some(kept) = kept else {
-            // A stored directory without files would lack those of its project.
+            // A volume that stores a project directory is left as it is, because emptying it would also remove the
+            // files that were sent from the project.
             if self.state.volumes[name].spec.project_source().is_none() {
                 self.emptied.push(Destination::Revert(name.clone(), node.clone()));
             }
