@@ -1,4 +1,11 @@
 //! Asks the nodes what they have on their disks: volumes, and the sources of bind mounts.
+//!
+//! A *source* is the host path of a bind mount, and its *holder* is the node on which the service last ran with it. A
+//! survey of the cluster asks the Ready nodes, and leaves out those that do not respond within `SURVEY_TIMEOUT`.
+//!
+//! For example, a stack with the volume `db` is applied to a new cluster, and h2 still has a directory of that name
+//! from an earlier one. `of_stack` reports that directory, so that the volume can be placed on h2 instead of starting
+//! empty.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,8 +32,11 @@ pub(crate) const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The bind mount sources that services are pinned to.
 pub(crate) type Sources = BTreeMap<(ServiceId, PathBuf), Usage>;
 
+/// How a service uses a source. This selects the rule by which the nodes' responses update the source's record.
+/// `Read` is for project files that the service only reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Usage {
+    /// The source is one directory for all of the service's replicas. There is no holder until the service has run.
     Owned {
         holder: Option<NodeId>,
     },
@@ -87,6 +97,7 @@ pub(crate) fn listing<'a>(names: impl IntoIterator<Item = &'a VolumeName>, measu
     Query::List(wire::VolumesHere { names: names.into_iter().map(ToString::to_string).collect(), measure })
 }
 
+/// The volumes in a node's response to a `listing` request.
 pub(crate) fn listed(node: &NodeId, answers: Vec<Answer>) -> Vec<NodeVolume> {
     let lists = answers.into_iter().filter_map(|answer| match answer {
         Answer::List(list) => Some(list.volumes),
@@ -129,6 +140,8 @@ async fn restored(broker: &Arc<Broker>, state: &ClusterState, stack: &StackSpec)
     found.into_iter().map(|volume| (volume.name, volume.node)).collect_map()
 }
 
+/// Finds directories on the nodes for those of the stack's local volumes that have no node in the state. Data that a
+/// move has left behind, or that was abandoned, does not count, although it may still have the volume's name.
 async fn unrecorded(broker: &Arc<Broker>, state: &ClusterState, stack: &StackSpec) -> DataInventory {
     let has_no_node = |name: &&VolumeName| match state.volumes.get(*name) {
         Some(volume) => volume.spec.file_system.is_none() && volume.all_nodes().is_empty(),
@@ -154,7 +167,7 @@ async fn unrecorded(broker: &Arc<Broker>, state: &ClusterState, stack: &StackSpe
     found
 }
 
-/// The records of these sources that change according to the nodes' responses.
+/// Asks the nodes what they have at these sources, and returns the new record of each source whose record changes.
 pub(crate) async fn directories(broker: &Arc<Broker>, state: &ClusterState, sources: &Sources) -> DataInventory {
     let mut found = DataInventory::default();
     let paths: BTreeSet<String> = sources.keys().map(|(_, source)| source.display().to_string()).collect_set();
@@ -200,7 +213,9 @@ fn nodes_sharing(all: &BTreeMap<NodeId, Identities>, holder: &NodeId, path: &Pat
     Some(sharing.map(|(node, _)| node.clone()).collect_set())
 }
 
-/// A file server shows its own inode numbers to all its clients, and may be one of the nodes.
+/// Whether two nodes see the same file. The inode numbers must be equal, and the file must be either on one disk of one
+/// host, or on a file server. A file server shows its own inode numbers to its clients. It may be one of the two nodes
+/// and see a local disk, so it is enough that one of them reports a file server.
 pub(crate) fn is_same_file(one: &wire::FileIdentity, other: &wire::FileIdentity) -> bool {
     let is_same_disk = one.boot_id == other.boot_id && one.device == other.device;
     one.inode == other.inode && (is_same_disk || one.is_on_file_server || other.is_on_file_server)
@@ -265,7 +280,8 @@ async fn query_paths(broker: &Arc<Broker>, state: &ClusterState, paths: Vec<Stri
     join_all(ready(state).into_iter().map(query_node)).await.into_iter().flatten().collect()
 }
 
-/// A path that is in none of the lists has files.
+/// What a node has at each path, from its lists of missing, empty and created paths. A path that is in none of the
+/// lists has files, and is left out of the result.
 pub(crate) fn presences(answers: Vec<Answer>) -> BTreeMap<PathBuf, Presence> {
     let mut presences = BTreeMap::new();
     for answer in answers {
@@ -291,7 +307,7 @@ pub(crate) fn presences(answers: Vec<Answer>) -> BTreeMap<PathBuf, Presence> {
             }
         };
         for path in list.paths {
-            // In two lists: created, and still empty.
+            // A path in two lists is a directory that Roster created and that is still empty, which counts as nothing.
             presences.entry(Path::new(&path).to_owned()).and_modify(|it| *it = Presence::Nothing).or_insert(presence);
         }
     }

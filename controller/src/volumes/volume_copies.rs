@@ -1,4 +1,11 @@
 //! Renames the data that a move has left on its old node, and deletes the copies that are no longer needed.
+//!
+//! After a move, the data on the old node is an *old copy*. It gets a name of its own, and *expires* once the volume's
+//! services have been up without a restart for the copy's `keep` time. An expired copy is *discarded* in the state
+//! first, and deleted when its node responds.
+//!
+//! For example, `db` moves from h1 to h2, and `keep` is one hour. If its replica restarts after 50 minutes, the hour
+//! begins again. It also does so under a new leader, because only the leader's memory has the uptimes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

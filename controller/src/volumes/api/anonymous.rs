@@ -1,4 +1,9 @@
-//! What the API does so that a replica never starts without its anonymous volumes' data unannounced.
+//! Handles the data of anonymous volumes for the API. A replica must never start without that data unless the user has
+//! given it up or was warned.
+//!
+//! A volume is *missing* if the replica's node reports that it does not have the data, and *lost* if that node is not
+//! Ready. The user can *abandon* it in both cases, which removes the record of its data, so that the replica starts
+//! with an empty volume.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -94,7 +99,7 @@ pub(super) async fn forget(cluster: &Cluster, names: &BTreeSet<VolumeName>) -> R
 pub(super) async fn discard_snapshots(cluster: &Cluster, names: &BTreeSet<VolumeName>) -> Result<(), Status> {
     let (state, mut copies) = (cluster.read(), BTreeSet::new());
     for copy in state.volume_copies.values().filter(|copy| names.contains(&copy.of) && !copy.is_default()) {
-        // A named volume's snapshot needs its part of an anonymous one.
+        // A snapshot that was taken together with a named volume stays, because a revert of that group needs it.
         let is_own = copy.group.iter().all(VolumeName::is_of_replica);
         if is_own && matches!(copy.role, CopyRole::Automatic | CopyRole::Expired) {
             copies.insert(copy.name.clone());

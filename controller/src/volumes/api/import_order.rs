@@ -31,6 +31,8 @@ pub(super) fn for_agent(state: &ClusterState, name: &VolumeName, node: &NodeId, 
     }))
 }
 
+/// The layout that the volume's files must have: that of a project directory, or that of a plain volume. It is
+/// `Unspecified` if the volume may yet become a project directory, or a service mounts a subpath of that layout.
 pub(super) fn layout(state: &ClusterState, name: &VolumeName) -> Layout {
     let volume = state.volumes.get(name);
     if volume.is_some_and(|volume| volume.spec.project_source().is_some()) {

@@ -1,4 +1,8 @@
 //! Finds the snapshots with the data that a stack had at the end of a revision, for `rctl rollback --data`.
+//!
+//! A snapshot records the revisions that ended with its data, by the times at which they began. For example, a snapshot
+//! of `db` is taken just before revision 5 replaces revision 4. It records revision 4, so a rollback to 4 reverts `db`
+//! to it. Volumes and bind mounts that the rollback leaves unchanged are listed in the response too.
 
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -24,6 +28,7 @@ pub(super) async fn find(
     let state = api.cluster.read();
     let mut earlier = earlier.clone();
     let history = state.history.get(&StackName::new(earlier.stack.as_str()).map_err(invalid_id)?);
+    // Revision 0 means that the user has not named one.
     if let Some(history) = history.filter(|_| earlier.revision == 0) {
         match undone_revision(&state, history).or(history.data_rollback_target()) {
             Some(target) => earlier.revision = target.number,
@@ -48,7 +53,8 @@ pub(super) async fn find(
             response.snapshots.push(copy.name.to_string());
             let revert = Revert::new(&state, copy).map_err(not_reverted)?;
             covered.extend(revert.copies.into_keys());
-            // What stays on a lost node does not keep its data, and the revert names it.
+            // A volume that stays behind on a lost node must not be listed as unchanged, because its replica starts
+            // without that data. The revert itself warns of it.
             covered.extend(volumes.iter().copied().filter(|name| revert.lost.volumes.contains(*name)));
             lost_sources.extend(revert.lost.directories.into_iter().map(|(_, source)| source));
         }
