@@ -1,4 +1,13 @@
-//! One group's part of an attempt at a snapshot: inspects its volumes, and connects them to a node for the copies.
+//! Prepares the snapshot of one *group*: volumes on one node, their *owner*, that are mounted together.
+//!
+//! `inspect` reads each volume's size and *fingerprint*. Equal fingerprints prove that no file has changed in between.
+//! `prepare` then chooses a node for the copies, and the first of these methods that applies:
+//!
+//! | method | when |
+//! |---|---|
+//! | reuse the last snapshot | the request is not manual, and that snapshot is on the node with the same fingerprints |
+//! | create hard links | the request is manual, and the node has manual snapshots with the same fingerprints |
+//! | open a transfer from the owner | otherwise. It overwrites an expired snapshot, if any, to send only differences |
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -48,8 +57,11 @@ pub(super) struct Destination {
 }
 
 impl<'a> Attempt<'a> {
-    /// Reads the size and fingerprint of each volume. If a disk has returned to an earlier state, its snapshots are
-    /// newer than its data, so all of them are kept.
+    /// Reads the size and fingerprint of each volume.
+    ///
+    /// A volume's disk records the epoch of its last snapshot. If the state has a later snapshot, the disk has returned
+    /// to an earlier state, as when a VM is reverted. The snapshots may then have the only copy of newer data, so all
+    /// of them are kept.
     pub(super) async fn inspect(
         snapshots: &'a Snapshots,
         request: &'a SnapshotRequest,
@@ -94,12 +106,13 @@ impl<'a> Attempt<'a> {
         Ok(())
     }
 
-    /// Chooses the node for the copies, trying the best one first.
+    /// Chooses the node for the copies, trying the best one first. Without `may_reuse`, the data is always transferred.
     pub(super) async fn prepare(&self, may_reuse: bool) -> Result<Destination, Failure> {
         let Snapshots { cluster, broker, .. } = self.snapshots;
         let mut failure =
             Failure::Permanent("no other node can store it: they are Down, or need an upgrade".to_owned());
         let mut nodes = self.targets()?;
+        // Nodes that can create the snapshot from hard links come first. The others keep their order.
         nodes.sort_by_key(|node| self.identical_snapshots(&cluster.read(), node).is_none());
         for node in nodes {
             // The node may have lost the last snapshot, or have an unrecorded one that must not be overwritten.
@@ -177,8 +190,9 @@ impl<'a> Attempt<'a> {
         Some(copies)
     }
 
-    /// For a manual snapshot: each volume's manual snapshot on the node that has its present data. Other snapshots
-    /// must not share their files, because later ones update them in place.
+    /// For a manual snapshot: each volume's manual snapshot on the node that has its present data. `None` unless every
+    /// volume has one. Automatic snapshots cannot be linked to, because a later snapshot overwrites their files in
+    /// place.
     fn identical_snapshots(
         &self,
         state: &ClusterState,
