@@ -1,4 +1,10 @@
 //! Selects the replacements during which a node would have no replica to send connections to.
+//!
+//! A node holds new connections during such an *interruption*, instead of refusing them. For example, `web` is updated:
+//!
+//! - If no other replica that should run is up, every node holds the connections to `web`.
+//! - If another replica is up, it takes the connections. The exception is a port in host mode or on loopback, which
+//!   only the replica's own node serves, so that node holds the connections to it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,11 +23,11 @@ use roster_model::{
 
 #[derive(Debug, Default)]
 pub(super) struct Interruptions {
-    /// The services that have a replica between two containers.
+    /// The services with a replica that is being replaced. Each update examines them again, to notice the end.
     services: BTreeSet<ServiceId>,
-    /// One for each service that has no other replica.
+    /// The replacements that all nodes get: one for each service that has no other replica up.
     everywhere: Replacements,
-    /// For the ports that only a replica's own node serves.
+    /// The replacements that only the replica's own node gets, because no other node serves one of its ports.
     local: BTreeMap<NodeId, Replacements>,
 }
 
@@ -76,7 +82,8 @@ impl Interruptions {
     }
 }
 
-/// Whether the task is an only replica whose agent still waits for its earlier requests.
+/// Whether the task is a single replica that stays in load balancing although it was told to stop. It does so while its
+/// agent waits for its earlier requests, until the agent reports that it is stopping.
 fn keeps_serving(state: &ClusterState, task: &Task) -> bool {
     let is_only = state.services.get(&task.service).is_some_and(|service| service.spec.is_single())
         && !state.tasks_of(&task.service).any(|other| other.id != task.id && state.is_up(other));
@@ -86,16 +93,18 @@ fn keeps_serving(state: &ClusterState, task: &Task) -> bool {
         && !matches!(task.status.cause, Some(Cause::Stopping { .. }))
 }
 
+/// The longest that the task may still take to stop, or zero once it has stopped. A node adds this to the time for
+/// which it holds connections.
 fn stop_time(state: &ClusterState, task: &Task) -> Duration {
     let node = task.node.as_ref().and_then(|node| state.nodes.get(node));
     let has_stopped = task.status.state.is_terminal() || node.is_some_and(|node| node.has_stopped(&task.id));
     let uses_proxy = state.services.get(&task.service).is_some_and(|service| service.spec.uses_proxy());
     match state.longest_grace_period(task) {
-        // The wait for its earlier requests comes first.
+        // Four grace periods: one to wait for its earlier requests, and then up to three as in the next case.
         Some(grace) if keeps_serving(state, task) => grace.saturating_mul(4),
-        // A proxy's requests get a grace period of their own.
+        // Three grace periods: one each for the proxy's requests, the hooks and the main process.
         Some(grace) if !has_stopped && uses_proxy => grace.saturating_mul(3).max(MAX_DRAIN_TIME),
-        // The hooks and the main process each get the grace period.
+        // The hooks and the main process each get the grace period, after the connections have drained.
         Some(grace) if !has_stopped => grace.saturating_mul(2).saturating_add(MAX_DRAIN_TIME),
         _ => Duration::ZERO,
     }
