@@ -1,5 +1,12 @@
 //! Decides the next membership change, from the controllers in the state, Raft's configuration and progress, and what
 //! the leader has heard from each controller. Pure.
+//!
+//! The state says what each controller should be: a voter, a *spare* (a standby without a vote), or *leaving*. Raft's
+//! configuration says what it is: a voter, or a *learner*, which gets the log but has no vote.
+//!
+//! For example, the voter c3 stops responding, and c4 is a spare that has caught up. The first step records that c3 is
+//! silent. After `replace_after`, the second makes c3 a spare and c4 a voter in the state. The third then promotes c4
+//! and demotes c3 in one change of Raft's configuration.
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
@@ -39,7 +46,8 @@ pub(super) enum MembershipStep {
 
 /// The next change, or `None` if nothing needs to change or it has to wait.
 pub(super) fn next(view: &LeaderView) -> Option<MembershipStep> {
-    // Without an initialised cluster there are no members to change. Only one change may be in progress.
+    // Without an initialised cluster there are no members to change. Raft has outgoing voters while a change is in
+    // progress, and allows only one at a time.
     if view.controllers.is_empty() || !view.raft.outgoing.is_empty() {
         return None;
     }
