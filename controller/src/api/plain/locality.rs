@@ -1,4 +1,10 @@
 //! Places a new plain container with the data that has no records: bind mounts, and inherited anonymous volumes.
+//!
+//! The *local* node is the one with the client's hostname. Users of Docker expect a path to mean the one on their own
+//! host, so a container with a bind mount runs there unless its data is only on other nodes.
+//!
+//! For example, `/srv/db` has files on a and c, and the container mounts it writable. From a, it runs on a. From a
+//! laptop that is no node, the request is refused until `--node` chooses between a and c.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -48,8 +54,8 @@ impl Locations {
         found
     }
 
-    /// The nodes on which the container would not find its data. A node that the user has `chosen` decides what the
-    /// paths of bind mounts mean.
+    /// The nodes on which the container would not find its data. If the user has `chosen` a node, the bind mounts mean
+    /// the paths on that node, and only an anonymous volume on another node is an error.
     pub(super) fn excluded_nodes(
         &self,
         state: &ClusterState,
@@ -90,6 +96,7 @@ impl Locations {
         local: Option<&'a NodeId>,
     ) -> Result<Nodes<'a>, String> {
         let path = source.display();
+        // The nodes that have the path, in three sets. The set that is most likely to have the data comes first.
         let mut existing =
             [Presence::Created, Presence::Files, Presence::Empty].map(|it| self.nodes_with(source, it)).into_iter();
         let local_with_path = local.filter(|local| existing.clone().any(|nodes| nodes.contains(local)));
@@ -100,7 +107,8 @@ impl Locations {
             nodes.extend(local_with_path);
             return Ok(nodes);
         }
-        // Another container may not have written to the directory yet, or its node may be Down.
+        // No responding node has anything at the path. Use the nodes of other containers that mount it: they may not
+        // have written to it yet, or their node may be Down.
         let users = state.containers().filter(|(it, _)| !it.removing && it.spec.task.sources().any(|it| it == source));
         let nodes: Nodes<'_> = users.map(|(_, container)| &container.node).collect_set();
         match state.nodes.keys().find(|node| self.paths.iter().all(|(_, other)| other != *node)) {
