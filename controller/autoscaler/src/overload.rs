@@ -6,6 +6,13 @@
 //!
 //! Proxies show an overload as fewer successful responses than requests. Without one, only its growth distinguishes a
 //! backlog from a fixed number of users.
+//!
+//! A *step* is one addition of replicas. *Throughput* is successful responses per second, which only proxies count. The
+//! service is *behind* while its throughput is below 90 % of its requests per second.
+//!
+//! For example, 2 replicas answer 100 of 400 requests per second, and the backlog alone would call for 40 replicas. One
+//! replica can answer 50, so the first step goes to 10: enough for 125 % of the requests. If the service is then still
+//! behind and its throughput has not risen, no further step follows, because more replicas do not help.
 
 use std::collections::VecDeque;
 
@@ -21,8 +28,9 @@ const CONFIRMING_SAMPLES: usize = 4;
 const DRAINING_SAMPLES: usize = 30;
 /// The samples among which the highest throughput and the highest backlog are found.
 const PEAK_SAMPLES: usize = 10;
-/// A value has fallen below this percentage of another, and has risen above the second one.
+/// A value counts as lower than another if it is below this percentage of it.
 const LOWER_PERCENT: u64 = 90;
+/// A value counts as higher than another if it is above this percentage of it.
 const HIGHER_PERCENT: u64 = 125;
 /// A step provides this percentage of the needed capacity, so that the backlog shrinks.
 const HEADROOM_PERCENT: u64 = 125;
@@ -44,14 +52,17 @@ pub(super) struct OverloadControl {
 struct Step {
     from: u32,
     to: u32,
+    /// False for an ordinary addition, during which no overload has shown so far.
     is_overloaded: bool,
     /// The samples in which at least half of the added replicas were measured.
     measured_samples: usize,
-    /// Successful responses per second, in thousandths: those that one replica can give (0 if unknown), those of all
-    /// at the step, the most since, and the mean of the samples before it.
+    /// The throughput that one replica can give, or 0 if that is unknown. All throughputs are in thousandths.
     replica_capacity: u64,
+    /// The throughput of all replicas when the step was taken.
     throughput_before: u64,
+    /// The highest throughput since the step.
     throughput_after: u64,
+    /// The mean throughput of the samples before the step.
     mean_before: u64,
 }
 
@@ -101,13 +112,15 @@ impl OverloadControl {
         let (load, capacity) = (self.recent[0], target.saturating_mul(replicas.into()));
         let is_first = !self.step.is_some_and(|step| step.is_overloaded);
         if is_first && !self.is_behind() && !self.is_growing(capacity) {
-            // An overload that shows only later must wait for these replicas too.
+            // There is no overload, so the decision stands. It is recorded as a step, so that an overload which shows
+            // later waits for the effect of these replicas.
             self.step = Some(Step { to: decision.to, is_overloaded: false, ..self.next_step(replicas) });
             return Ok(decision);
         }
         let mut step = match self.step {
             Some(step) if step.measured_samples < self.samples_to_wait() => {
-                // The rate may rise further while replicas start.
+                // The last step has not shown its effect yet. It is only enlarged if the request rate needs more
+                // replicas, as when the rate rises further while they start.
                 let to = decision.to.min(step.needed(load, 100));
                 self.step = Some(Step { to: to.max(step.to), is_overloaded: true, ..step });
                 if to <= replicas {
@@ -162,6 +175,8 @@ impl OverloadControl {
         mean(&Vec::from_iter(self.recent.iter().take(samples).map(Load::throughput)))
     }
 
+    /// The measured samples that must follow a step before the next. The wait is longer while the responses keep up and
+    /// the backlog is past its peak, because the present replicas may then clear it.
     fn samples_to_wait(&self) -> usize {
         let is_past_peak = self.recent.iter().any(|earlier| earlier.total > self.recent[0].total);
         if self.recent[0].rates.is_some() && !self.is_behind() && is_past_peak {
