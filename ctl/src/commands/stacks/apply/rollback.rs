@@ -1,4 +1,11 @@
 //! Returns to what worked before a failed apply, or says how to.
+//!
+//! There are two ways back. A *revision* is the stack as one apply has left it, and `rctl rollback` applies an earlier
+//! one again. `rctl rollout undo` instead returns each service to its previous version.
+//!
+//! For example, revision 4 works, and `web` does not come up with revision 5. If revision 5 has changed only the image,
+//! the way back is revision 4. If it has changed the content of a secret, it is the undo, because revision 4 would run
+//! with the new content.
 
 use roster_client::{
     Client, Transport, all,
@@ -28,7 +35,8 @@ const CONFLICTS: [tonic::Code; 2] = [tonic::Code::AlreadyExists, tonic::Code::Fa
 /// How to get back to what worked.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Rollback {
-    /// `prunes`: services were renamed since, or a new one has taken a URL or a port.
+    /// Apply revision `number` again. `prunes` is set if that needs `--prune`: services were renamed since, or a new
+    /// one has taken a URL or a port.
     Revision { number: u32, prunes: bool },
     /// Revisions do not have the earlier content of this secret, but the services' last versions do.
     Undo(FileId),
@@ -40,11 +48,13 @@ impl Rollback {
         let response = client.revisions(wire::RevisionsRequest { stack: plan.stack.to_string() }).await.ok()?;
         let revisions: Vec<Revision> = all(response.into_inner().revisions).ok()?;
         let (latest, earlier) = revisions.split_last()?;
-        // Undoing a rollback would repeat the migration that it was for.
+        // The failed revision is itself a rollback, which may have been meant to undo a database migration. Returning
+        // to the revision before it would run that migration again.
         if latest.again.is_some() && has_snapshots(plan) {
             return None;
         }
-        // An earlier apply of the same file has made the change.
+        // If the user repeats a failed apply, its plan has no changes. The changed secrets are then found by comparing
+        // the stack with the previous revision.
         let is_new = changes_file(plan);
         let files = if is_new { plan.files.clone() } else { changes_since(client, earlier.last()?).await?.files };
         let is_changed_secret =
@@ -55,6 +65,7 @@ impl Rollback {
             return Some(Self::Undo(secret.file.clone()));
         }
         let target = earlier.iter().find(|revision| revision.is_rollback_target)?;
+        // A rollback cannot help if every service that did not come up has also failed with the target revision.
         if !latest.rolled_back && latest.never_up.iter().all(|service| target.never_up.contains(service)) {
             return None;
         }
@@ -63,6 +74,7 @@ impl Rollback {
         Some(Self::Revision { number: target.number, prunes })
     }
 
+    /// The commands that the user can run to perform this rollback.
     pub(super) async fn advice(&self, client: &Client, plan: &StackPlan) -> String {
         let stack = &plan.stack;
         match self {
@@ -85,7 +97,8 @@ fn has_snapshots(plan: &StackPlan) -> bool {
     plan.volumes_to_snapshot().next().is_some()
 }
 
-/// False if the apply has only started servers that did not come up and have no volume with snapshots.
+/// Whether the failed apply may have changed the stack's data, as a database migration does. That is assumed if it has
+/// started a service that has a volume with snapshots, may be meant to run once, or has come up.
 async fn may_have_migrated(client: &Client, plan: &StackPlan) -> bool {
     let Ok(views) = service_list::listed(client, false).await else { return true };
     let starts_replicas = |service: &&ServicePlan| {
@@ -111,7 +124,7 @@ pub(super) fn renames(plan: &StackPlan) -> bool {
         .all(|action| plan.services.iter().any(|service| service.action == *action))
 }
 
-/// Whether the revision conflicts with a service that it does not have.
+/// Whether the controller refuses `target` for a conflict with a newer service, and accepts it with `--prune`.
 async fn needs_prune(client: &mut Client, target: &Revision) -> bool {
     let wanted = StackSource::Earlier(wire::EarlierStack {
         stack: target.stack.to_string(),
@@ -152,6 +165,7 @@ pub(super) async fn wait_or_roll_back(
                 "stack {stack} was not rolled back: no earlier revision is known to work better"
             )));
         }
+        // The controller has already returned the failed services to their previous versions.
         Some(Rollback::Undo(_)) if matches!(failure, Error::RolledBack(_)) => {
             return Err(Error::RolledBack(format!("the update of stack {stack} was rolled back")));
         }
@@ -162,9 +176,10 @@ pub(super) async fn wait_or_roll_back(
         Some(Rollback::Revision { number: revision, .. }) => {
             let wanted =
                 StackSource::Earlier(wire::EarlierStack { stack: stack.to_string(), revision, with_data: false });
-            // A snapshot of the failed revision could make the one from before it expire.
+            // Only a limited number of snapshots is kept, so one of the failed revision's data could displace the one
+            // from before that revision.
             let apply = Apply { prune: prunes, skip_snapshots: true, ..Apply::new(&wanted) };
-            // It prunes only the services that the failed apply has created.
+            // The user is not asked, because the rollback prunes only the services that the failed apply has created.
             let mut review =
                 Review::new(transport, (!quiet).then(Reveal::default)).confirmed_by(&Confirm { yes: true });
             let (version, mut plan) = review.run(apply).await?;
