@@ -1,4 +1,6 @@
 //! Begins the move of a volume, and shows its progress.
+//!
+//! A revert is a move too, in which a copy replaces the volume. It has `restored_copy` set.
 
 use std::{
     io::{self, IsTerminal},
@@ -103,13 +105,16 @@ pub(crate) async fn follow(client: &mut Volumes, moved: wire::VolumeMove, timeou
     Err(Error::NotConverged { summary, details })
 }
 
+/// Polls the move until it is aborted, or is done and its replicas are up. Copying may take any time: `timeout` applies
+/// only while a disruption budget blocks the move, and to the wait for the replicas. Zero means no timeout.
 async fn watch(
     client: &mut Volumes,
     id: u64,
     timeout: Duration,
     line: &mut StatusLine,
 ) -> Result<wire::VolumeMove, Error> {
-    // When this connection of the nodes was first seen to send, and its count of bytes then.
+    // The start of the transfer rate's measurement: a time, and the bytes sent by then. The count restarts when the
+    // nodes reconnect, and the measurement restarts with it.
     let mut first: Option<(Instant, u64)> = None;
     let mut waiting_since: Option<Instant> = None;
     loop {

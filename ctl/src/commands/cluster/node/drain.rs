@@ -1,5 +1,13 @@
 //! `node drain`: moves all tasks off nodes, and reports which moved where and which are stuck, until the nodes are
 //! empty and the moved replicas are up, or the timeout expires.
+//!
+//! The controller moves the tasks. This command polls, and follows each replica by its service and slot, because a
+//! replica that moves gets a new task. A task is *pinned* if it cannot run elsewhere: its volume is only on this
+//! node, or it is a plain container that is meant to run.
+//!
+//! For example, a node runs `web.1`, and `db.1` with a named volume. `web.1` is reported as moved once its new task has
+//! been up for its `monitor` period. Without `--volumes`, only the pinned `db.1` is then left, so the command fails at
+//! once instead of waiting for the timeout. The controller keeps draining the node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -134,12 +142,14 @@ struct DrainTracker {
     forced: BTreeSet<TaskId>,
     /// The services that were crash-looping when the drain began.
     looping: BTreeSet<ServiceId>,
+    /// The lines that `report_waits` has printed, so that a later poll does not repeat them.
     printed: BTreeSet<String>,
     services: Vec<ServiceView>,
 }
 
 impl DrainTracker {
-    /// Returns the remaining tasks at the timeout, or as soon as all of them are pinned by their volumes.
+    /// Polls until the timeout, or until the moved replicas are up and only pinned tasks remain. Returns the tasks that
+    /// are still on the nodes.
     async fn watch(
         &mut self,
         client: &mut Client,
@@ -153,7 +163,8 @@ impl DrainTracker {
             self.services = services(client).await?;
             force::moves(&self.services, &self.forced, options).await?;
             let is_moving = self.follow(client, &left).await?;
-            // As in an apply, the monitor period may extend past the timeout.
+            // If the nodes are empty and all replacements are up, only their `monitor` periods remain. As in an apply,
+            // the timeout does not cut these short.
             let is_settling = left.is_empty() && self.not_up.is_empty();
             let over = timeout > Duration::ZERO && began.elapsed() >= timeout && !is_settling;
             if over
@@ -170,6 +181,7 @@ impl DrainTracker {
         }
     }
 
+    /// Prints which tasks fit on no other node, and what the services with blocked moves wait for.
     fn report_waits(&mut self, left: &[Task]) {
         let stuck =
             left.iter().filter(|task| matches!(task.status.cause, Some(Cause::NoNode { .. })) && !is_pinned(task));
@@ -212,9 +224,11 @@ impl DrainTracker {
         Ok(self.leaving.values().any(|task| has_left(&task)))
     }
 
-    /// What has become of a replica whose current task is `next`; `None` until that is clear.
+    /// Says what has become of a replica, or returns `None` until that is clear. `gone` is the task that it had on the
+    /// drained node, and `next` its current one. Adds `next` to `not_up` if the drain must wait for it to come up.
     fn outcome(&mut self, gone: &Task, next: Option<&Task>) -> Option<String> {
         let view = self.services.iter().find(|view| view.id == gone.service && !view.stopped);
+        // A replica whose task was told to stop will get a new one, unless its service is global or never restarts.
         let is_replaced = |next: &&Task| {
             next.id != gone.id
                 || !view.is_some_and(runs_once) && next.desired != Desired::Run && matches!(next.slot, Slot::Replica(_))
@@ -283,6 +297,7 @@ fn task_count(count: usize) -> String {
     if count == 1 { "one task".to_owned() } else { format!("{count} tasks") }
 }
 
+/// The error message for the tasks that are still on the nodes when the command stops waiting.
 fn stays(left: &[Task], services: &[ServiceView], waited: Duration, nodes: &BTreeSet<String>) -> String {
     let is = if left.len() == 1 { "is" } else { "are" };
     let mut out = format!("{} {is} still there after {}:\n", task_count(left.len()), HumanDuration(waited));

@@ -15,7 +15,7 @@ use roster_model::{
 
 use crate::{cli::Drain, render::volume_moves, volumes::volume_move};
 
-/// Continues after a volume that cannot move, and then reports all of them.
+/// Moves the volumes off the nodes. A volume that cannot move does not stop the others, and the error lists them all.
 pub(super) async fn move_all(
     options: &ConnectOptions,
     nodes: &BTreeSet<String>,
@@ -37,6 +37,7 @@ pub(super) async fn move_all(
                 return Ok(Outcome::Done);
             }
             let moved = volume_move::begin(client, request).await?;
+            // A move covers a group of volumes, whose other members must not be moved again.
             tried.extend(moved.volumes.iter().cloned());
             // Without `--volumes`, the drain's own timeout applies to the move.
             if args.volumes {
@@ -106,6 +107,8 @@ async fn on_nodes(
         .collect())
 }
 
+/// Whether the volume has data on one of the nodes that a move could take elsewhere. That excludes a volume with
+/// `driver_opts`, and an anonymous volume that no service uses.
 fn must_leave(volume: &VolumeView, nodes: &BTreeSet<String>, services: &[ServiceView]) -> bool {
     let is_global = |id: &_| services.iter().any(|view| view.id == *id && view.spec.mode == Mode::Global);
     // The data of a global service belongs to its node.
