@@ -1,4 +1,13 @@
 //! `cluster upgrade`: installs the package on one host after another, while their containers keep running.
+//!
+//! 1. Inspect the hosts over SSH, check that all controllers respond, and back up the cluster's state.
+//! 2. Upgrade the controllers, the leader last, and then the workers. A host's node is under *maintenance* meanwhile,
+//!    so that its containers are not started elsewhere while its agent is down.
+//! 3. Wait until all controllers use the same protocol, and run `cluster check`.
+//!
+//! The *inventory* is this machine's record of the cluster's hosts. It lets the command continue after a failure. For
+//! example, if the installation fails on `vm2`, the inventory keeps `vm2` as `upgrading`. The next run begins with that
+//! host, even if it has the new package by then, and ends the maintenance that the first run has begun.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -33,6 +42,7 @@ const MAINTENANCE: Duration = Duration::from_secs(60 * 60);
 
 struct Rollout {
     packages: Packages,
+    /// One for each of `hosts`, in the same order.
     connections: Vec<Ssh>,
     hosts: Vec<Survey>,
     unreachable: Vec<Unreachable>,
@@ -85,6 +95,7 @@ pub(crate) async fn run(args: Upgrade, options: &ConnectOptions) -> Result<Outco
 }
 
 impl Rollout {
+    /// Inspects the hosts that the command names, or else those of the inventory that are still in the cluster.
     async fn prepare(args: &Upgrade, options: &ConnectOptions) -> Result<Self, Error> {
         let mut packages = Packages::find(args.remote.package.clone())?;
         if packages.is_empty() {
@@ -118,7 +129,8 @@ impl Rollout {
         } else {
             let (connections, mut hosts, unreachable) =
                 survey_reachable(&args.hosts, args.remote.ssh_config.as_deref()).await?;
-            // The installed versions decide here, because asking the cluster may need a new user.
+            // The versions are read from the hosts instead of the cluster's API, because this machine may have no
+            // credentials for that yet.
             let controllers = hosts.iter().filter(|host| host.controller.is_some());
             refuse_old_controllers(
                 controllers.filter_map(|host| Some((&*host.name, &*host.installed.as_ref()?.version))),
@@ -138,7 +150,8 @@ impl Rollout {
         Ok(rollout)
     }
 
-    /// A host whose upgrade was interrupted may have the package, but has not been seen to work with it.
+    /// Whether the host must be upgraded. That includes a host whose upgrade was interrupted: it may have the package,
+    /// but has not been seen to work with it.
     fn is_due(&self, host: &Survey) -> bool {
         host.differs_from_package() || self.inventory.upgrading.as_ref() == Some(&host.name)
     }
@@ -188,7 +201,7 @@ impl Rollout {
         Ok(())
     }
 
-    /// Fails if a host is unreachable that is not a worker whose node is Down.
+    /// Returns the workers that the upgrade omits because their nodes are Down. Fails if any other host is unreachable.
     async fn find_skipped(&self, access: &Access) -> Result<Vec<SkippedWorker>, Error> {
         let (status, nodes) = (access.status().await?, access.nodes().await?);
         let members = Members { nodes: &nodes, controllers: &status.controllers, known: &self.inventory.hosts };
@@ -204,7 +217,8 @@ impl Rollout {
         self.inventory.store()
     }
 
-    /// Restarting a controller while another one is down could lose the quorum.
+    /// Returns the cluster's status, or fails if a controller does not respond: restarting another one could then lose
+    /// the quorum. The controller of an interrupted upgrade is exempt, because it is the next to be upgraded.
     async fn healthy_status(&self, access: &Access) -> Result<wire::ClusterStatus, Error> {
         let status = access.status().await?;
         let unfinished = self.hosts.iter().find(|host| self.inventory.upgrading.as_ref() == Some(&host.name));
@@ -255,7 +269,8 @@ impl Rollout {
         let before = access.node(name).await?;
         // The controllers keep the node of an agent that is too old under maintenance, until it is upgraded.
         let maintained = before.as_ref().filter(|node| !is_too_old(&node.description.agent_version));
-        // A maintenance that the user has begun is theirs to end.
+        // The upgrade ends only a maintenance that it has begun itself, in this run or an interrupted one. If the node
+        // was under maintenance before, the user has begun that, and must end it.
         let is_resumed = self.inventory.upgrading.replace(name.clone()).as_ref() == Some(name);
         self.inventory.ends_maintenance =
             is_resumed && self.inventory.ends_maintenance || maintained.is_some_and(|it| it.maintenance.is_none());
