@@ -10,8 +10,8 @@ use roster_model::{
 };
 use roster_proto::wire;
 
-/// Leaves out, and names, each project directory unless its node now finds only the sent files in it. Compose never
-/// deletes a bind mount either.
+/// Returns those of the volumes that may be removed. A project directory, which stands for a bind mount, is kept and
+/// reported unless its node finds only the files that were sent to it. Compose never deletes a bind mount either.
 pub(crate) async fn without_project_data(
     client: &mut Volumes,
     volumes: Vec<VolumeView>,
@@ -59,7 +59,7 @@ pub(crate) fn of_stack(volumes: Vec<VolumeView>, stack: &str, services: &BTreeSe
 /// earlier. `listing` has all volumes and copies.
 pub(crate) fn prunable_snapshots(listing: &[VolumeView], pruned: &[VolumeView]) -> Vec<String> {
     let is_pruned = |copy: &CopyView| match is_listed(listing, copy) {
-        // The removal of a volume deletes its other copies.
+        // Removing a volume deletes its copies, except those with the role `Kept`, so only these need naming.
         true => copy.role == CopyRole::Kept && is_listed(pruned, copy),
         false => true,
     };

@@ -1,4 +1,8 @@
 //! `fetch`: brings what containers wrote to stored directories into the checkout.
+//!
+//! A *stored directory* is a volume that holds a copy of a path of the project. The *checkout* is the project's
+//! directory on this machine. All stored directories are planned first, and a conflict in any plan stops the fetch
+//! before it changes the checkout's files.
 
 use std::{
     collections::BTreeSet,
@@ -88,7 +92,9 @@ async fn fetch(args: cli::Fetch, loaded: Loaded, options: &ConnectOptions) -> Re
             print(&selection, &plan)?;
             continue;
         }
-        // A generator writes a `.gitignore` together with the dependencies that it lists. Those bring further ones.
+        // A project generator writes a `.gitignore` together with what it excludes, such as `node_modules`. So the
+        // outermost `.gitignore` files are fetched first, and the rest is planned again with their rules. Deeper ones
+        // wait, because they may belong to the excluded dependencies.
         let rules = plan.actions.keys().filter(|path| path.ends_with(".gitignore"));
         if let Some(depth) = rules.map(|path| path.iter().count()).min() {
             plan.actions.retain(|path, _| path.ends_with(".gitignore") && path.iter().count() == depth);
@@ -139,7 +145,8 @@ fn print(selection: &Selection, plan: &Fetch) -> Result<(), Error> {
     plan.rejected.keys().try_for_each(|path| line("keep", path))
 }
 
-/// Returns the files that were skipped.
+/// Fetches the files of the plan, and remembers their versions. Returns those that a container changed meanwhile, which
+/// were skipped.
 async fn carry_out(
     selection: &Selection,
     plan: &mut Fetch,

@@ -2,6 +2,11 @@
 //!
 //! A path in the archive is never written to. A bind mount's destination is what the same service now mounts at the same
 //! target, in its deployed spec or in the user's Compose file.
+//!
+//! A *checkout* is the project's directory on the user's machine. A mount of a path in it is deployed as a bind mount
+//! if a node sees the checkout, and otherwise as a *stored directory*: a volume that holds a copy of that path.
+//! A restore converts between the two. For example, `./uploads:/data` was a bind mount when the backup was made. If the
+//! service now has a stored directory at `/data`, the item goes into that volume.
 
 #[cfg(test)]
 mod tests;
@@ -94,7 +99,9 @@ impl Step {
 }
 
 impl Renaming {
-    /// `mount` is what the other stack has at the volume's target. A name without the stack's stays as it is.
+    /// The name of the archived volume in the new stack. If `mount`, which the new stack has at the same target, names
+    /// a volume, it is that one. Otherwise the stack's prefix is replaced, as from `shop_db` to `test_db`. A name
+    /// without that prefix stays as it is.
     fn volume(&self, name: &VolumeName, mount: Option<&Mount>) -> VolumeName {
         if let Some(Mount::Volume { name: Some(mounted), .. }) = mount
             && !mounted.is_template()
@@ -109,7 +116,9 @@ impl Renaming {
 }
 
 impl Mounts {
+    /// Where the item is restored. `is_file`: the containers mounted a regular file, not a directory.
     pub(super) fn destination(&self, item: &Item, is_file: bool) -> Result<Destination, Obstacle> {
+        // The present mount at the place where one of the services had the item when the backup was made.
         let now = item.mounts.iter().find_map(|MountPoint { service, target }| {
             let mounts = &self.specs.get(service)?.task.mounts;
             Some((service, mounts.iter().find(|mount| Some(mount.target()) == target.as_deref())?))
@@ -119,7 +128,7 @@ impl Mounts {
                 Some(renaming) => renaming.volume(name, now.map(|(_, mount)| mount)),
                 None => name.clone(),
             };
-            // A checkout on a node has a bind mount where another has a stored directory.
+            // The item was a stored directory, but the deployed service now has a bind mount in its place.
             return Ok(match now {
                 Some((service, Mount::Bind { source, target, read_only: false, .. }))
                     if item.project_source.is_some()
@@ -136,6 +145,7 @@ impl Mounts {
             Mount::Bind { source, .. } => return Ok(Destination::HostPath(source.clone())),
             Mount::Volume { name: Some(name), subpath, .. } if !name.is_template() => {
                 let project_source = self.stored.get(name).cloned();
+                // A restore replaces a volume entirely, so the item may go there only if the mount covers all its data.
                 let is_whole = match project_source {
                     // The checkout's own version of a single file would conflict with it in a new stored directory.
                     Some(_) if is_file && !self.existing.contains(name) && in_checkout.is_some() => false,
@@ -148,7 +158,8 @@ impl Mounts {
             }
             _ => {}
         }
-        // An apply prefers a node's own files at the source's path to a new stored directory.
+        // The service is not deployed, and mounts a path of the checkout. The data is restored to that path on a node,
+        // because the next apply prefers a node's own files there to a new stored directory.
         in_checkout.cloned().map(Destination::HostPath).ok_or_else(|| Obstacle::OtherMount(service.clone()))
     }
 

@@ -1,4 +1,8 @@
 //! Asks the cluster and the Compose file what [`plan`](mod@super::plan) needs to know.
+//!
+//! An *item* is one volume or bind mount of the archive, and a *step* is an item with the place to which it is
+//! restored. An *obstacle* is a reason why a step cannot be done. Any obstacle refuses the whole restore before
+//! anything has changed, unless the user excludes its item.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -73,6 +77,7 @@ impl Survey {
             this.mounts.stored.extend(spec.project_source().map(|source| (name.clone(), source.to_owned())));
         }
         let mut users = manifest.items.iter().flat_map(|item| &item.mounts);
+        // The Compose file is needed only if a service that mounted an item is not deployed, as on a new cluster.
         if users.any(|mount| !this.mounts.specs.contains_key(&mount.service))
             && let Some(loaded) = load_project(stack, args)?
         {
@@ -105,7 +110,8 @@ impl Survey {
         Ok(())
     }
 
-    /// The constraints of the archive's services, unless they have others now.
+    /// The placement constraints of each service. Those of its deployed spec or the Compose file replace those in the
+    /// archive.
     pub(super) fn placements(&self, manifest: &Manifest) -> BTreeMap<String, wire::Placement> {
         let mut placements = manifest.placements.clone();
         placements.extend(self.mounts.specs.iter().map(|(name, spec)| (name.clone(), spec.placement.clone())));
@@ -142,7 +148,8 @@ impl Survey {
         if is_in_checkout { self.with_checkout.clone() } else { BTreeSet::new() }
     }
 
-    /// A restore under another name must leave the original alone, and so all data that is not the new stack's own.
+    /// For a restore under another stack name: the obstacle if the step would replace data that is not the new stack's
+    /// own. For example, `shop` is restored as `test`, but both mount `/srv/uploads`, which `shop` still uses.
     fn other_user(&self, archived: &Item, step: &Step) -> Option<String> {
         let Renaming { from, to } = self.mounts.renaming.as_ref()?;
         if let Some(path) = step.host_path() {
@@ -157,6 +164,7 @@ impl Survey {
         }
         let view = self.volumes.iter().find(|view| Some(&view.name) == step.volume())?;
         let mut stacks = view.services.iter().map(|id| &id.stack).chain(&view.stack);
+        // A volume that keeps its archived name and has no users is taken to belong to the original stack.
         let is_original = step.item.location == archived.location && view.services.is_empty();
         let stack = stacks.find(|stack| *stack != to).or(is_original.then_some(from))?;
         Some(format!("it would replace volume {}, which stack {stack} uses", view.name))
@@ -168,6 +176,7 @@ impl Survey {
             return Some(obstacle);
         }
         let location = step.item.location.clone();
+        // An item that exists on each node replaces only the data on its own node. Any other replaces it on all nodes.
         let is_replaced = |node: &NodeId| !step.item.is_per_node || *node == step.item.node;
         let present = Vec::from_iter(
             self.present.iter().filter(|(_, item)| item.location == location && is_replaced(&item.node)),
@@ -194,7 +203,8 @@ impl Survey {
     }
 }
 
-/// The stack that `-p` names, or else the archive's. In a copy of its project, the user may mean either.
+/// The stack that gets the data: the one that `-p` names, or else the archive's. Fails in a project that has another
+/// name but one of the archive's services. That is probably a copy, in which the user may mean either stack.
 fn target_stack(manifest: &Manifest, args: &RestoreStack) -> Result<StackName, Error> {
     if let Some(name) = args.reading.options().project_name {
         return StackName::new(name.as_str()).map_err(|error| Error::Usage(error.to_string()));
