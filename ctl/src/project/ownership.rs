@@ -1,5 +1,12 @@
 //! Keeps users from changing the wrong stack, container, volume or image by accident: a terminal is asked, and a script
 //! needs `--yes`.
+//!
+//! A command gets a *warning* for each stack that only other users have applied, and for each other object that another
+//! user has created. An apply also gets one if the user has last applied the stack from another project. A project's
+//! *ID* is derived from its Git remote, or else from its directory.
+//!
+//! For example, two users each have a directory `app`, so both projects get the stack name `app`. The second user's
+//! first apply would replace the first user's services, and therefore asks.
 
 mod project_id;
 pub(crate) mod renames;
@@ -122,6 +129,8 @@ impl ApplyGuard {
         let warnings = warnings?;
         let is_only_about_stack = warnings.len() == 1 && warnings.contains_key(&self.stack);
         let is_own_stack = is_only_about_stack && self.is_from_same_repository(client).await?;
+        // If the only warning is about the stack, a script in the same repository as the last apply, such as a CI job,
+        // is not refused.
         let script = if is_own_stack { Script::Warned } else { Script::Refused };
         confirm(&warnings, Some(&self.stack), script, self.assume_yes)?;
         self.is_confirmed = !warnings.is_empty();
@@ -147,7 +156,8 @@ impl ApplyGuard {
         }
         let stack = &self.stack;
         if !warnings.contains_key(stack) {
-            // Only then does the advice to rename the stack help, which `warn` gives for this key.
+            // The warnings are about other objects than the stack, and are combined into one. For the stack's key,
+            // `warn` advises another stack name. That helps only if all objects are volumes named after the stack.
             let prefix = format!("volume {stack}_");
             let is_named_after_stack = warnings.keys().all(|object| object.starts_with(&prefix));
             let objects = Vec::from_iter(warnings.keys().map(String::as_str)).join(", ");

@@ -1,4 +1,8 @@
 //! Reads a Compose file, and builds, sends and resolves what all or some of its services need.
+//!
+//! The *selected* services are those that the command applies. If it names none, the selection is empty, which means
+//! the whole file. For example, `rctl apply web` selects `web` and its `pre_start` steps. If `web` depends on `db`,
+//! that is selected too, but only if it is stopped or not deployed. The other services are not changed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,9 +40,9 @@ use crate::{
 pub(crate) struct Sources {
     /// After [`Self::prepare`], it has only the selected services.
     pub(crate) loaded: Loaded,
-    /// Empty: all.
+    /// Empty if the whole file is applied.
     selected: BTreeSet<ServiceName>,
-    /// The controller needs them to check the references between services.
+    /// The file's other services. They are sent too, so that the controller can check the references between services.
     unselected: BTreeMap<ServiceName, ServiceSpec>,
     /// `--send-files`
     send_files: bool,
@@ -96,7 +100,8 @@ impl Sources {
         })
     }
 
-    /// Pins the selected services to their images and files. For a plan, nothing is stored under a name.
+    /// Checks the selected services, packs their files, builds their images, and pins their specs to both. For a plan,
+    /// built images get no name and no files are uploaded.
     pub(crate) async fn prepare(
         &mut self,
         purpose: Purpose,
@@ -161,7 +166,7 @@ impl Sources {
         Ok(project)
     }
 
-    /// Empty: all.
+    /// Empty if the whole file is applied.
     pub(crate) fn selected(&self) -> &BTreeSet<ServiceName> {
         &self.selected
     }
@@ -181,7 +186,8 @@ impl Sources {
         self.prune && self.selected.is_empty()
     }
 
-    /// Only an apply of the whole file can prune. Scripts pass the option always, although there is rarely a need.
+    /// Refuses `--prune` with named services if there is something to prune, which only an apply of the whole file can
+    /// do. Otherwise the option is accepted, because scripts often pass it with every command.
     fn refuse_partial_prune(&self, deployed: &[ServiceView]) -> Result<(), Error> {
         let stack = &self.loaded.stack;
         let is_in_file = |name| stack.services.contains_key(name) || stack.disabled_services.contains(name);
@@ -216,7 +222,8 @@ impl Sources {
         });
     }
 
-    /// Keeps the builds that those of the selected services use.
+    /// Moves the other services from `loaded` to `unselected`. The build of such a service stays if the build of a
+    /// selected service depends on it.
     pub(crate) fn drop_unselected(&mut self) {
         let Self { loaded, selected, unselected, .. } = self;
         if selected.is_empty() {
@@ -231,6 +238,7 @@ impl Sources {
             std::mem::take(&mut loaded.stack.services).into_iter().partition(|(name, _)| selected.contains(name));
     }
 
+    /// The stack to send to the controller: all services of the file, and which of them to apply.
     pub(crate) fn wanted(&self) -> StackSource {
         let mut stack = self.loaded.stack.clone();
         stack.services.extend(self.unselected.clone());
@@ -250,7 +258,8 @@ fn is_service(argument: &Path, options: &Options) -> Result<bool, Error> {
     if ServiceName::new(&*name).is_ok() {
         return Ok(outline(&[], options)?.is_some());
     }
-    // It is probably a misspelled file, which matters more than a mistake in the project's.
+    // An argument such as `compose.prod.yml` is probably a misspelled file. An error in the project's own file is
+    // ignored here, so that the user is told of the missing file instead.
     Ok(outline(&[], options).is_ok_and(|project| project.is_some_and(|project| project.has_service(&name))))
 }
 
@@ -264,7 +273,8 @@ fn find_service(loaded: &Loaded, name: &str) -> Result<ServiceName, Error> {
     })
 }
 
-/// A project that publishes its images often expects them to be pulled, and its build then needs further preparation.
+/// Suggests `--no-build` after a failed build, if a built service has an image name of its own. A project that
+/// publishes its images often expects them to be pulled, and its build may need further preparation.
 fn mention_no_build(loaded: &Loaded) {
     // The default name of a built image has neither a registry nor a tag.
     let has_own_name = |name| {
@@ -320,6 +330,7 @@ fn override_pull_policies(loaded: &mut Loaded, policy: PullPolicy) {
     };
 }
 
+/// The services of `start`, and all that repeated calls of `next` lead to.
 fn reachable(start: &BTreeSet<ServiceName>, next: impl Fn(&ServiceName) -> Vec<ServiceName>) -> BTreeSet<ServiceName> {
     let (mut found, mut open) = (start.clone(), Vec::from_iter(start.clone()));
     while let Some(name) = open.pop() {

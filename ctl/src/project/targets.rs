@@ -1,7 +1,16 @@
 //! Resolves the targets of a command against the current project, and checks their owners.
 //!
-//! The project is the default target, and a name that its file has means its service. Another name that only one stack
-//! has still means that one, but a change to it needs confirmation.
+//! A *target* is an argument that names a stack, a service, a replica or a container. The *project* is the Compose
+//! file of the current directory, or the one that options select. It is the default target.
+//!
+//! For example, the project `blog` has the service `web`, and the stack `shop` runs `web` and `db`:
+//!
+//! | command | meaning |
+//! |---|---|
+//! | `rctl restart` | all of `blog` |
+//! | `rctl restart web` | `blog/web`. If that is not deployed, the command fails instead of restarting `shop/web` |
+//! | `rctl logs db` | `shop/db`, because no other stack has that name |
+//! | `rctl restart db` | `shop/db` too, but a change to another stack needs confirmation |
 
 mod names;
 
@@ -96,10 +105,12 @@ fn normalize_names(command: &mut Command) {
     }
 }
 
-/// As in Compose, a script may stop or remove services that are not deployed, and restart a list of which only some are.
-/// Returns whether a target remains.
+/// Drops the targets that the project's file has but that are not deployed, because Compose accepts them for `stop`,
+/// `rm` and `restart`. Returns whether a target remains. If `restart` would have none left, its targets stay, so that
+/// it fails.
 async fn skip_undeployed(command: &mut Command, options: &ConnectOptions) -> Result<bool, Error> {
-    // Compose's `rm -fv shop` keeps the named volumes, also if the project has the name of its service.
+    // `means_service` decides a name that both the project and one of its services have. In Compose, `rm -fv shop`
+    // removes the service `shop` and keeps the named volumes, so it must not remove the stack `shop` here.
     let (targets, means_service, needs_target) = match command {
         Command::Stop(Stop { targets, .. }) => (targets, false, false),
         Command::Restart(Restart { targets, .. }) => (targets, false, true),
@@ -255,6 +266,7 @@ async fn qualify(command: &mut Command, options: &ConnectOptions) -> Result<BTre
     let ((mut names, access), mut warnings) = (targets(command), BTreeMap::new());
     let current = current();
     let is_in_project = !matches!(current, Ok(None));
+    // A name with a slash is complete. Outside a project, only Docker's names, such as `shop-web-1`, need translating.
     names.retain(|name| !name.contains('/') && (is_in_project || name.contains(['-', '_'])));
     if names.is_empty() {
         return Ok(warnings);
@@ -315,7 +327,9 @@ async fn qualify(command: &mut Command, options: &ConnectOptions) -> Result<BTre
             (Meaning::NotDeployed { stack, .. }, _) if access == Read && is_selected() => {
                 *name = format!("{stack}/{name}");
             }
+            // A plain container has the name. Its ID cannot be mistaken for the other stack's service.
             (Meaning::NotDeployed { .. }, Some(container)) => *name = container.id.to_string(),
+            // The name is also that of the only stack with such a service, as in `redis/redis`, so it stays as typed.
             (Meaning::NotDeployed { other, .. }, None) if is_stack && count == 1 && other.stack.as_str() == *name => {}
             (Meaning::NotDeployed { other, .. }, None) => {
                 return Err(Error::NotFound(format!(
@@ -350,7 +364,7 @@ async fn is_node(client: &Client, name: &str) -> Result<bool, Error> {
     Ok(nodes.iter().any(|node| node.id.as_str() == name))
 }
 
-/// Returns whether the command lacked a target.
+/// Gives a command without a target its default, usually the project's stack. Returns whether the command lacked one.
 async fn add_default(command: &mut Command, options: &ConnectOptions) -> Result<bool, Error> {
     let default = async || default_target(current()?, options).await;
     match command {

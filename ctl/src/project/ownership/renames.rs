@@ -1,7 +1,11 @@
 //! Keeps a renamed project directory from starting a second stack with empty data.
 //!
-//! The user's cache knows which stacks were applied from a directory. For a deployed stack, the cluster also knows the Git
-//! remote.
+//! Without `name:`, a stack is named after its directory, and its volumes after the stack. After `mv shop store`, an
+//! apply would therefore create the stack `store` with an empty `store_db`, while the data stays in `shop_db`. That
+//! apply is refused, and the user chooses between `name: shop` and `-p store`.
+//!
+//! The earlier name comes from the user's cache, which knows the stacks that were applied from a directory. For a
+//! deployed stack, the cluster also knows the Git remote.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -21,7 +25,7 @@ use super::identify_project;
 /// this only warns of the data that a removed stack of this directory has left.
 pub(crate) async fn check(loaded: &Loaded, client: &Client, options: &ConnectOptions) -> Result<(), Error> {
     let (name, applied) = (&loaded.stack.name, AppliedStacks::read(&loaded.directory));
-    // The choice between the two names is made at the first apply.
+    // The stack was applied from here under this name before, so the user has already made the choice.
     if applied.all.contains(name) {
         return Ok(());
     }
@@ -30,6 +34,7 @@ pub(crate) async fn check(loaded: &Loaded, client: &Client, options: &ConnectOpt
     if deployed.contains(name) {
         return Ok(());
     }
+    // Only a stack that has one of the services of the file can be this project under its earlier name.
     let similar = services.iter().filter(|view| loaded.stack.services.contains_key(&view.id.name));
     let similar = similar.map(|view| &view.id.stack).collect_set();
     if loaded.is_named_after_directory
@@ -43,6 +48,7 @@ pub(crate) async fn check(loaded: &Loaded, client: &Client, options: &ConnectOpt
     }
     let mut volumes = volume_list::listed(&mut roster_client::volumes(options).await?, Vec::new(), false).await?;
     volumes.retain(|volume| volume.copy.is_none() && !volume.nodes.is_empty() && !volume.is_as_sent);
+    // The new stack already has data of its own, for example from a restore.
     if volumes.iter().any(|volume| volume.stack.as_ref() == Some(name)) {
         return Ok(());
     }
