@@ -1,4 +1,11 @@
 //! Steps that change files without running anything: COPY, ADD, WORKDIR.
+//!
+//! Such a step mounts the stage's layers so far, `below`, as an overlay file system, and changes the files through that
+//! mount. The overlay's upper directory becomes the new layer. `work` is the step's temporary directory, and `place` a
+//! mount point in it. A step returns its layer, if it needs one, and whether it was cached.
+//!
+//! The cache key of a COPY has the content of its sources instead of their origin. For example, `COPY go.mod .` stays
+//! cached after an edit of `main.go`, although the build context is then a different one.
 
 use std::{
     fs::{self, File},
@@ -74,11 +81,14 @@ impl Build {
         let exclude = Ignore::of(&step.exclude)?;
         let has_only_paths = paths.len() == step.sources.len();
         let mut step = CopyStep { sources: paths, ..step.clone() };
-        // BuildKit makes such a layer without those below, so it hides a symlink in the target's path.
+        // With `--link`, BuildKit creates the layer without seeing those below. If `/lib` is a symlink, a copy to
+        // `/lib/x` therefore replaces it with a directory, instead of following it.
         let hidden_symlink = match step.link && step.chmod.is_none() {
             true => self.look_up(below, &step.target, &work, Tree::first_symlink)?,
             false => None,
         };
+        // In `COPY a* b* /x`, the target has got a trailing slash because there are several sources. If they match only
+        // one file, and `/x` is not a directory, that file is copied as `/x`.
         if step.target_may_be_file
             && has_only_paths
             && (hidden_symlink.is_some() || !self.has_directory(below, &step.target, &work)?)
@@ -92,6 +102,7 @@ impl Build {
             }
         }
         let content = self.content(&step, files.as_ref(), &exclude, &work)?;
+        // The key has the options of the step, without those that only select the sources: `content` covers them.
         let output = CopyStep { from: Source::Context, sources: Vec::new(), exclude: Vec::new(), ..step.clone() };
         let arrived: Vec<_> = fetched.iter().map(|file| (&file.name, file.digest.to_string())).collect();
         let commits: Vec<_> = repositories.iter().map(|repository| json!([repository.key(), step.exclude])).collect();
@@ -216,6 +227,7 @@ impl Build {
         }
     }
 
+    /// Creates a layer from what `change` does to the files of `below`, and caches it under `key`.
     async fn write(
         &self,
         key: Digest,
@@ -252,6 +264,7 @@ impl Build {
         if no_cache { None } else { self.building.known_layer(key) }
     }
 
+    /// Stores an overlay's upper directory as the next layer on `below`, and caches it under `key`.
     pub(super) async fn adopt(
         &self,
         key: Digest,
@@ -283,7 +296,8 @@ fn with_empty(layers: &[PathBuf], work: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(layers.iter().cloned().chain(nothing).collect())
 }
 
-/// Returns each matching path with the number of leading directories that `--parents` strips: those before `/./`.
+/// Returns each matching path with the number of leading directories that `--parents` strips: those before `/./`. For
+/// example, that is 1 for `src/./app/main.c`, which is copied to `app/main.c` below the target.
 fn sources(tree: &Tree, step: &CopyStep) -> Result<Vec<(PathBuf, usize)>, BuildError> {
     let (mut all, exclude) = (Vec::new(), Ignore::of(&step.exclude)?);
     for source in &step.sources {

@@ -86,6 +86,7 @@ pub(super) struct Build {
     pub(super) builder: Arc<Builder>,
     pub(super) building: Arc<Building>,
     pub(super) graph: Graph,
+    /// The client's request: the Dockerfile and the options of the build.
     pub(super) order: wire::BuildOrder,
     pub(super) events: mpsc::Sender<wire::BuildEvent>,
     pub(super) caller: Arc<Caller>,
@@ -94,6 +95,7 @@ pub(super) struct Build {
     contexts: BTreeMap<String, OnceCell<Files>>,
     stages: Vec<OnceCell<Arc<Stage>>>,
     images: Mutex<BTreeMap<String, Arc<OnceCell<Arc<Stage>>>>>,
+    /// The id of the next step in the progress events. Pulls and waits for a registry are shown as steps too.
     steps: AtomicU32,
     /// The caches that `--no-cache` has emptied, which it does once for each build.
     pub(super) emptied_caches: Mutex<BTreeSet<PathBuf>>,
@@ -203,6 +205,7 @@ fn check_platform(wanted: &Platform, host: &Platform) -> Result<(), BuildError> 
 }
 
 impl Build {
+    /// Builds the stages that the target needs, and stores the target stage as an image.
     async fn whole(&self) -> Result<wire::BuildResult, Failure> {
         try_join_all(self.graph.needed.iter().map(|stage| self.stage(*stage))).await?;
         let stage = self.stage(self.graph.target).await?;
@@ -345,7 +348,8 @@ impl Build {
         let mut times = 0;
         let found = loop {
             let mut found = if pulls { images.pull(name).await } else { images.ensure(name).await };
-            // The image may be private, or the registry may limit anonymous pulls.
+            // A pull that was refused or rate-limited is repeated with the client's credentials, because the image may
+            // be private, or the registry may limit only anonymous pulls.
             let is_busy = |found: &Result<_, ImageError>| found.as_ref().is_err_and(|error| error.busy_for().is_some());
             let is_refused =
                 matches!(found, Err(ImageError::Registry { transient: false, .. } | ImageError::Nowhere { .. }));
