@@ -1,4 +1,16 @@
-//! The load steps of a run.
+//! Measures the steps of a run with the built-in load generators.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | *level* | how much load is sent: a rate of requests, a number of users, or stages that vary one of them |
+//! | *step* | one measurement at one level |
+//! | *held* | the step has met the experiment's `limit`, and was not overloaded |
+//! | *overloaded* | at a fixed rate, the responses have fallen behind the requests, and are not catching up |
+//! | *lateness* | how long after its planned time a generator has sent a request. It counts as latency |
+//! | *inconclusive* | the step has missed the limit, but a late or saturated generator may be the reason |
+//!
+//! For example, a step misses a latency limit of 50 ms while the generator sends its requests 40 ms late. The service
+//! may not be at fault, so the step is measured again, up to `TRIES` times in all. Only the last try is recorded.
 
 use std::{
     collections::BTreeSet,
@@ -108,7 +120,9 @@ impl Measuring<'_> {
             self.recover().await?;
             let (mut step, mut responses, mut remarks) = self.step(level, length, warm_up, tries).await?;
             self.recovery = Recovery::after(&responses);
-            // Overload has no steady state. Behind the warm-up's backlog, requests time out however many are served.
+            // An overloaded service never reaches a steady state. Requests queue behind those of the warm-up and time
+            // out, which hides how many it can serve. So the step is measured again without a warm-up, and still counts
+            // as overloaded.
             if step.overloaded && responses.has_timeouts() && warm_up.is_some_and(|time| !time.is_zero()) {
                 self.recover().await?;
                 (step, responses, remarks) = self.step(level, length, None, tries).await?;
@@ -157,8 +171,8 @@ impl Measuring<'_> {
         Ok(false)
     }
 
-    /// Also returns the remarks on the step. With `warm_up`, it measures the steady state: the load begins that much
-    /// earlier, and its number of requests is random.
+    /// Measures one step, and returns it with its responses and the remarks on it. With `warm_up`, it measures the
+    /// steady state: the load begins that much earlier, and its number of requests is random.
     async fn step(
         &self,
         level: &Level,
