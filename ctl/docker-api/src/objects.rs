@@ -1,4 +1,8 @@
 //! Docker's objects in a snapshot: their IDs, names and states.
+//!
+//! A *plain container* belongs to no stack's service, like one that `docker run` creates. Roster stores it as a service
+//! of its own, and each start adds a task, but Docker's clients see one container with one ID. For any other service,
+//! each task is a separate container, as on Swarm.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -75,7 +79,7 @@ pub(crate) fn network_labels(network: &NetworkInfo) -> BTreeMap<String, String> 
 }
 
 pub(crate) fn task_id(run: &Run) -> &str {
-    // Not the beginning, which is the ID of its container.
+    // The last 25 digits. The container's ID is the whole digest, so its beginning would be a prefix of that ID too.
     &run.digest[39..]
 }
 
@@ -129,7 +133,7 @@ pub(crate) struct Container {
     pub(crate) service: Arc<ServiceView>,
     /// Its task. For a plain container the newest, if it was ever started.
     pub(crate) run: Option<Arc<Run>>,
-    /// The newest task whose program has run.
+    /// The newest task whose program has run. It differs from `run` while a plain container starts again, for example.
     pub(crate) ran: Option<Arc<Run>>,
     /// Set if its task does not run the service's current spec.
     pub(crate) earlier_spec: Option<Arc<EarlierSpec>>,
@@ -272,7 +276,7 @@ impl Container {
             task.attempt > 0
         };
         match task.status.state {
-            // Proxies must stop routing to it.
+            // The task's node does not respond. It is shown as exited, so that proxies stop routing to it.
             _ if task.is_unknown() => State::Exited,
             TaskState::Running if self.is_plain() && self.service.removing => State::Removing,
             TaskState::Running if task.status.paused => State::Paused,
@@ -286,6 +290,7 @@ impl Container {
     /// Why its last run ended, or why nothing is known about it.
     pub(crate) fn end(&self) -> Option<&Cause> {
         let is_over = |run: &&Arc<Run>| run.task.status.state.is_terminal() || run.task.is_unknown();
+        // A task that was stopped before its program ran must not hide how the previous run ended.
         let is_cancelled =
             |run: &&Arc<Run>| run.task.status.started.is_none() && run.task.status.state == TaskState::Shutdown;
         let last = self.run.iter().chain(&self.ran).filter(is_over).find(|run| !is_cancelled(run))?;

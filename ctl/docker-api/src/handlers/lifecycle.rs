@@ -1,4 +1,8 @@
 //! Starts, stops and removes containers. Each request returns when its effect can be seen.
+//!
+//! The controller responds to a start, stop or removal with a version, without waiting for the node. The handler then
+//! waits for a snapshot of the cluster that has at least this version and shows the effect. An older snapshot could
+//! show an earlier run of the container.
 
 use std::time::Duration;
 
@@ -68,6 +72,7 @@ async fn run(api: &Api, container: &Container, start: wire::StartRequest) -> Res
         _ => status.into(),
     })?;
     let version = started.into_inner().version;
+    // The result of the start, or `None` while it is pending. A container that is already gone counts as started.
     let outcome = |snapshot: &Snapshot| {
         let Some(now) = snapshot.again(container).filter(|_| snapshot.version >= version) else {
             return (snapshot.version >= version).then_some(Ok(()));
@@ -81,6 +86,7 @@ async fn run(api: &Api, container: &Container, start: wire::StartRequest) -> Res
             Start::Pending(_) => None,
         }
     };
+    // Why the container is not running yet. A pull is no such reason, because it may take any time.
     let blocker = |snapshot: &Snapshot| {
         let now = snapshot.again(container).filter(|_| snapshot.version >= version)?;
         let task = now.task().filter(|task| task.status.state < TaskState::Running || task.is_unknown())?;
@@ -97,6 +103,7 @@ async fn run(api: &Api, container: &Container, start: wire::StartRequest) -> Res
     };
     tokio::select! {
         outcome = api.inventory.until(outcome) => outcome?,
+        // The client is told that the start has failed, so the container must not start later.
         cause = blocked => {
             api.containers().stop(wire::StopRequest { targets: vec![container.target()], grace: Some(0) }).await?;
             return Err(not_started(Some(&cause)));
@@ -267,7 +274,8 @@ pub(crate) async fn prune(request: Request) -> Result<Response> {
     response::json(json!({"ContainersDeleted": deleted, "SpaceReclaimed": 0}))
 }
 
-/// `docker run` starts the container only after it has the headers of this response.
+/// Responds with the exit code once the request's `condition` is met. The headers are sent at once, because `docker
+/// run` starts the container only after it has them.
 pub(crate) fn wait(container: Container, request: Request) -> Result<Response> {
     let last_exit = |container: &Container| {
         container.task().filter(|task| task.status.state.is_terminal()).map(|task| task.id.clone())
