@@ -1,4 +1,13 @@
 //! `roster-shim run`: creates the container and supervises it until it exits.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | *foreign* | an external OCI runtime creates the container, instead of the shim itself |
+//! | *attended* | the container's program starts only once a client has attached |
+//! | *partner* | the container whose namespaces this one shares |
+//! | *watchers* | the attached clients |
+//! | *guard* | stops a singleton when its node's lease expires |
+//! | *squeezer* | serves the injected faults that throttle or freeze the container |
 
 use std::{
     borrow::Cow,
@@ -74,6 +83,7 @@ pub(crate) fn run(
     let status = supervise(begun, &pidfd, &streams, making, (guard.as_mut(), &mut squeezer));
     let (status, mut watchers) = status.step(|| "watch the container".to_owned())?;
     let status = program_status(status, streams.ended.as_ref()).step(|| "read how the program exited".to_owned())?;
+    // If the program of an attended container never ran, these are the exit reason and the error text.
     let (unbegun, words) = unbegun.unzip();
     let how = match (guard, unbegun) {
         (_, Some(how)) => how,
@@ -242,7 +252,7 @@ fn supervise(
         if squeezes {
             squeezer.serve()?;
         }
-        // Before the output is copied, which may wait for the journal.
+        // The lease's timer is served before the output is copied, because writing that may wait for the journal.
         if let Some(guard) = guard.as_deref_mut().filter(|_| due && !ended) {
             guard.act(pidfd)?;
         }
