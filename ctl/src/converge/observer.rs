@@ -116,6 +116,7 @@ impl Observer {
 
     /// Examines the latest state, until it is dropped.
     pub(super) async fn run(&self, client: &Client) -> io::Result<Infallible> {
+        // `pending` has the time since which each note applies, and `said` the notes that were printed.
         let (mut pending, mut said) = (BTreeMap::new(), BTreeSet::new());
         let (mut slow_starts, mut announced) = (BTreeMap::new(), BTreeSet::new());
         loop {
@@ -239,6 +240,7 @@ async fn notes(client: &Client, observed: &ObservedState) -> Notes {
     notes
 }
 
+/// The note on a task that is slow to stop, is unhealthy, or cannot start.
 fn task_note(task: &Task, view: &ServiceView) -> Option<(Topic, String)> {
     let (name, cause) = (task.name(), task.status.cause.as_ref()?);
     let topic = match cause {
