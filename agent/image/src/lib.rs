@@ -35,6 +35,7 @@ mod import;
 mod index;
 mod inflight;
 mod layer;
+mod layer_reader;
 pub mod layers;
 mod limits;
 mod manifest;

@@ -24,7 +24,10 @@ use roster_archive::{
     tar_split::{self, Part, write_content, write_literal},
 };
 
-use crate::progress::UnpackProgress;
+use crate::{
+    layer_reader::{LayerFile, LayerReader},
+    progress::UnpackProgress,
+};
 
 /// Literal bytes are buffered up to this size before they are written.
 const PIECE: usize = 64 << 10;
@@ -258,14 +261,13 @@ pub(super) fn reassemble<C: Read>(
     out: &mut impl Write,
     reader: impl Fn(File) -> C,
 ) -> io::Result<()> {
+    let mut layer = LayerReader::new(layer);
     read(recipe, &mut |part| match part {
         Part::Literal(bytes) => out.write_all(bytes),
         Part::Content(path, size) => {
-            let node = layer.find(&path, false)?;
-            if file_type(&node.stat) != SFlag::S_IFREG {
+            let Some(LayerFile { file, .. }) = layer.open(&path)? else {
                 return Err(io::Error::other(format!("{} is not a regular file", path.display())));
-            }
-            let file = node.open(OFlag::empty())?;
+            };
             let step = usize::try_from(size).map_or(STEP, |size| size.min(STEP));
             let copied = io::copy(&mut BufReader::with_capacity(step, reader(file).take(size)), out)?;
             if copied == size { Ok(()) } else { Err(io::Error::other(format!("{} has changed", path.display()))) }

@@ -2,11 +2,13 @@
 
 use std::{
     ffi::{OsStr, OsString},
+    fs::File,
     io,
     os::unix::ffi::OsStringExt,
 };
 
 use tar::EntryType;
+use xattr::FileExt;
 
 use crate::{read::Entry, root::platform::Handle};
 
@@ -40,6 +42,14 @@ impl Xattrs {
     pub(crate) fn read(self, file: &Handle, kind: EntryType) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let found = if self.applies_to(kind) { file.xattrs(|name| self.includes(name))? } else { Vec::new() };
         Ok(found.into_iter().map(|(name, value)| (name.into_vec(), value)).collect())
+    }
+
+    /// Whether the open file has any of these attributes.
+    pub fn is_any_set(self, file: &File) -> io::Result<bool> {
+        match file.list_xattr() {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(false),
+            names => Ok(names?.any(|name| self.includes(&name))),
+        }
     }
 
     /// The entry's attributes that are to be set. In a layer, `user.overlay.*` could control overlayfs.

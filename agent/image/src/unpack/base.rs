@@ -2,26 +2,23 @@
 
 use std::{
     collections::HashSet,
-    fs::File,
     io::{self, Cursor, Read, Seek},
     os::fd::OwnedFd,
     path::Path,
 };
 
-use nix::{
-    errno::Errno,
-    fcntl::{AT_FDCWD, AtFlags, OFlag},
-    unistd::linkat,
-};
-use roster_archive::{Root, Xattrs, fd::proc_path, read::Entry};
+use nix::{errno::Errno, fcntl::AtFlags, unistd::linkat};
+use roster_archive::{Root, Xattrs, read::Entry};
 use tar::EntryType;
+
+use crate::layer_reader::{LayerFile, LayerReader};
 
 /// Contents are compared in pieces of this size.
 const PIECE: u64 = 64 << 10;
 
 #[derive(Debug)]
 pub(super) struct Base<'b> {
-    root: &'b Root,
+    reader: LayerReader<'b>,
     /// The inodes that are already in the new layer. Linking one twice would join two files that the archive separates.
     linked: HashSet<u64>,
 }
@@ -34,7 +31,7 @@ pub(super) enum Outcome {
 
 impl<'b> Base<'b> {
     pub(super) fn new(root: &'b Root) -> Self {
-        Self { root, linked: HashSet::new() }
+        Self { reader: LayerReader::new(root), linked: HashSet::new() }
     }
 
     /// Links the base's file at `path` into the directory `parent`, if it has the entry's metadata and content.
@@ -45,7 +42,9 @@ impl<'b> Base<'b> {
         entry: &Entry,
         content: &mut impl Read,
     ) -> io::Result<Outcome> {
-        let Some((mut file, inode)) = self.open_candidate(path, entry)? else {
+        let candidate = open_candidate(&mut self.reader, path, entry)?;
+        let candidate = candidate.filter(|old| !self.linked.contains(&old.stat.st_ino));
+        let Some(LayerFile { mut file, stat, parent: old_parent }) = candidate else {
             return Ok(Outcome::NotLinked(Box::new(io::empty())));
         };
         let mut equal_bytes = 0;
@@ -63,7 +62,7 @@ impl<'b> Base<'b> {
             equal_bytes += length as u64;
         }
         let name = path.file_name().unwrap_or_default();
-        match linkat(AT_FDCWD, &proc_path(&file), parent, name, AtFlags::AT_SYMLINK_FOLLOW) {
+        match linkat(old_parent, name, parent, name, AtFlags::empty()) {
             // The file has reached the file system's limit of hard links.
             Err(Errno::EMLINK) => {
                 file.rewind()?;
@@ -71,30 +70,27 @@ impl<'b> Base<'b> {
             }
             linked => {
                 linked?;
-                self.linked.insert(inode);
+                self.linked.insert(stat.st_ino);
                 Ok(Outcome::Linked)
             }
         }
     }
+}
 
-    /// The base's file and its inode number, if only its content can differ from the entry.
-    fn open_candidate(&self, path: &Path, entry: &Entry) -> io::Result<Option<(File, u64)>> {
-        if entry.kind != EntryType::Regular || entry.sparse.is_some() {
-            return Ok(None);
-        }
-        let node = match self.root.find(path, false) {
-            Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => return Ok(None),
-            node => node?,
-        };
-        let Some(old) = node.entry(Xattrs::Image)? else { return Ok(None) };
-        let is_candidate = old.kind == entry.kind
-            && node.size() == entry.size
-            && (old.mode, old.uid, old.gid, old.mtime) == (entry.mode, entry.uid, entry.gid, entry.mtime)
-            && old.xattrs == entry.xattrs
-            && !self.linked.contains(&node.stat.st_ino);
-        if !is_candidate {
-            return Ok(None);
-        }
-        Ok(Some((node.open(OFlag::empty())?, node.stat.st_ino)))
+/// The base's file, if only its content can differ from the entry. Files with extended attributes are not shared.
+fn open_candidate<'r>(base: &'r mut LayerReader<'_>, path: &Path, entry: &Entry) -> io::Result<Option<LayerFile<'r>>> {
+    if entry.kind != EntryType::Regular || entry.sparse.is_some() || !entry.xattrs.is_empty() {
+        return Ok(None);
     }
+    let old = match base.open(path) {
+        Ok(None) | Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => return Ok(None),
+        Ok(Some(old)) => old,
+        Err(errno) => return Err(errno.into()),
+    };
+    let stat = &old.stat;
+    let is_candidate = stat.st_size.cast_unsigned() == entry.size
+        && (stat.st_mode & 0o7777, stat.st_uid, stat.st_gid) == (entry.mode, entry.uid, entry.gid)
+        && (stat.st_mtime, stat.st_mtime_nsec) == (entry.mtime.0, entry.mtime.1.into())
+        && !Xattrs::Image.is_any_set(&old.file)?;
+    Ok(is_candidate.then_some(old))
 }

@@ -10,6 +10,7 @@ use std::{
         unix::ffi::OsStrExt,
     },
     path::{Path, PathBuf},
+    rc::Rc,
 };
 
 use nix::{
@@ -52,6 +53,8 @@ pub(super) struct Layer<'l> {
     /// The layers below, topmost first.
     lowers: Vec<Root>,
     base: Option<Base<'l>>,
+    /// The directory of the last entry, unless an entry has been removed since.
+    last_directory: Option<(Rc<OwnedFd>, PathBuf)>,
     place: &'l str,
     limits: &'l Limits,
     recorder: Option<&'l RefCell<Recorder>>,
@@ -73,7 +76,18 @@ impl<'l> Layer<'l> {
         let root = open(destination.directory)?;
         let lowers = lowers.iter().rev().map(|lower| open(lower)).collect::<Result<_, _>>()?;
         let base = destination.base.map(Base::new);
-        let mut layer = Self { root, lowers, base, place, limits, recorder, times: Vec::new(), path_bytes: 0, size: 0 };
+        let mut layer = Self {
+            root,
+            lowers,
+            base,
+            last_directory: None,
+            place,
+            limits,
+            recorder,
+            times: Vec::new(),
+            path_bytes: 0,
+            size: 0,
+        };
         layer.inherit_metadata(Path::new(""))?;
         Ok(layer)
     }
@@ -227,9 +241,12 @@ impl<'l> Layer<'l> {
 
     /// Opens a directory, creating it and its parents if the layer omitted them. Also returns its path with symlinks
     /// resolved.
-    fn directory(&mut self, path: &Path) -> Result<(OwnedFd, PathBuf), ImageError> {
+    fn directory(&mut self, path: &Path) -> Result<(Rc<OwnedFd>, PathBuf), ImageError> {
+        if let Some(last) = self.last_directory.as_ref().filter(|(_, last)| last.as_os_str() == path.as_os_str()) {
+            return Ok(last.clone());
+        }
         match self.root.directory(path) {
-            Ok(dir) => return Ok((dir, path.to_owned())),
+            Ok(dir) => return Ok(self.last_directory.insert((Rc::new(dir), path.to_owned())).clone()),
             Err(errno) if route::may_involve_symlink(errno) => {}
             Err(errno) => return Err(self.path_error(path, errno)),
         }
@@ -244,11 +261,11 @@ impl<'l> Layer<'l> {
             }
         }
         let dir = self.root.directory(&path).map_err(|errno| self.path_error(&path, errno))?;
-        Ok((dir, path))
+        Ok((Rc::new(dir), path))
     }
 
     /// If the directory replaces a file or a whiteout, it is made opaque, so that the lower files stay hidden.
-    fn make_dir(&self, parent: &OwnedFd, path: &Path) -> Result<(), ImageError> {
+    fn make_dir(&mut self, parent: &OwnedFd, path: &Path) -> Result<(), ImageError> {
         let (name, replaces) = (path.file_name().unwrap_or_default(), self.clear(parent, path)?);
         mkdirat(parent, name, Mode::S_IRWXU).map_err(|errno| ImageError::io("create", path, errno))?;
         if replaces {
@@ -284,7 +301,7 @@ impl<'l> Layer<'l> {
     }
 
     /// Removes whatever an entry replaces, because the last entry of a name wins. Returns whether there was anything.
-    fn clear(&self, parent: &OwnedFd, path: &Path) -> Result<bool, ImageError> {
+    fn clear(&mut self, parent: &OwnedFd, path: &Path) -> Result<bool, ImageError> {
         if self.stat(parent, path)?.is_none() {
             return Ok(false);
         }
@@ -293,6 +310,7 @@ impl<'l> Layer<'l> {
             let saved = saved.and_then(|node| recorder.borrow_mut().replace(&node));
             saved.map_err(|error| ImageError::io("replace", path, error))?;
         }
+        self.last_directory = None;
         remove(parent, path).map(|()| true).map_err(|error| self.failed(error))
     }
 
