@@ -22,13 +22,14 @@ use tracing::info;
 /// Number of containers removed concurrently.
 const MAX_CONCURRENT_REMOVALS: usize = 16;
 /// The entries that the agent owns in its data directory (`RUN`: in its run directory). Nothing else there is deleted.
-const DATA: [&str; 13] = [
+const DATA: [&str; 14] = [
     "images",
     "builds",
     "containers",
     "plain",
     "disks",
     "kept",
+    "spare",
     "logs",
     "history",
     "base",

@@ -26,7 +26,7 @@ pub fn of_containers(name: &str, agent_data: &Path, agent_run: &Path, netns: &Ne
     let is_of_container = |link: &String| link.contains(": veth") && !link.contains("alias roster router");
     found.extend([netns].into_iter().chain(&router).flat_map(links).filter(is_of_container));
     found.extend(mounts(&agent_data.join("containers")));
-    let directories = ["containers", "disks", "trash"].map(|name| agent_data.join(name));
+    let directories = ["containers", "disks", "spare", "trash"].map(|name| agent_data.join(name));
     let directories = directories
         .into_iter()
         .chain(["tasks", "netns", "trash", "router/containers"].map(|name| agent_run.join(name)));

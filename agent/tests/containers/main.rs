@@ -18,6 +18,7 @@ mod limits;
 mod old_kernel;
 mod released;
 mod rights;
+mod sent_files;
 mod sharing;
 mod squeezes;
 mod terminals;

@@ -9,12 +9,13 @@
 //! DATA/volumes/          see [`super::volumes`]
 //! DATA/kept/TASK/        a failed container, kept for inspection: see [`kept`]
 //! DATA/plain/ID/         the files and log of a plain container: see [`plain`]
+//! DATA/spare/N           a removed container's sent files, for its replacement: see [`spare_copies`]
 //! CGROUP/PARENT/TASK     in each hierarchy
 //! ```
 //!
 //! No container state is kept in memory: each operation reads these paths and the process table. The exceptions are a
-//! lock per task, so that creation and removal never overlap, and the observer of a database's [`first_start`].
-//! Operations block on the kernel only briefly, and run on tokio's blocking threads.
+//! lock per task, so that creation and removal never overlap, the observer of a database's [`first_start`], and the list
+//! of spare copies. Operations block on the kernel only briefly, and run on tokio's blocking threads.
 
 mod api_socket;
 mod budget;
@@ -31,6 +32,7 @@ pub(super) mod reservations;
 mod secret_variables;
 mod sent_files;
 pub(super) mod snapshot_pause;
+mod spare_copies;
 mod throttle;
 
 use std::{
@@ -130,6 +132,7 @@ pub struct Containers {
     apparmor: DefaultProfile,
     disks: Disks,
     trash: Trash,
+    spare_copies: spare_copies::SpareCopies,
     volumes: Arc<Volumes>,
     /// Secrets and configs.
     pub(super) files: Arc<Files>,
@@ -183,6 +186,8 @@ impl Containers {
         )))?;
         let trash = Trash::open(vec![config.data_dir.join("trash"), config.run_dir.join("trash")])
             .map_err(failed("open the trash directories".to_owned()))?;
+        let spare_copies = spare_copies::SpareCopies::open(config.data_dir.join("spare"), &trash)
+            .map_err(failed("remove the spare copies of sent files".to_owned()))?;
         let files = Files::new(&config.run_dir);
         let volumes = Volumes::open(&config.data_dir, &config.run_dir, config.node.clone())
             .map_err(failed("remove leftover temporary volume mounts".to_owned()))?;
@@ -196,6 +201,7 @@ impl Containers {
             apparmor: DefaultProfile::new(),
             disks,
             trash,
+            spare_copies,
             volumes: Arc::new(volumes),
             files: Arc::new(files),
             base,

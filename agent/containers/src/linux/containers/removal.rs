@@ -27,6 +27,7 @@ impl Containers {
                 return Err(failed(format!("remove what is kept of task {task}"), "it is in use by `rctl debug`"));
             }
             this.logs.note_removal(&task);
+            this.set_sent_files_aside(&task);
             this.tear_down(&task)
         })
         .await

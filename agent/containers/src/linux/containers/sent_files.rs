@@ -3,20 +3,33 @@
 //! Read-only mounts get a copy too, because the images have no modification times. With a constant time, a web server
 //! would report a changed file as unmodified.
 
+mod outdated_copy;
+
 use std::{
+    ffi::OsStr,
     fs::File,
     io,
+    os::fd::AsFd,
     path::{Path, PathBuf},
+    time::SystemTime,
 };
 
 use nix::{
     fcntl::{OFlag, open},
-    sys::stat::Mode,
+    sys::{stat::Mode, time::TimeSpec},
     time::{ClockId, clock_gettime},
 };
 use roster_archive::{Copier, Node, Xattrs, read::Entry};
-use roster_model::spec::{TaskSpec, sent_files::ENTRY};
+use roster_model::{
+    assignment::Assignment,
+    spec::{Mount, TaskSpec, sent_files::ENTRY},
+};
+use roster_shim::record;
 
+use super::{
+    Containers,
+    spare_copies::{RECORD, ReusableCopy},
+};
 use crate::{RuntimeError, linux::failure::failed};
 
 pub(super) struct SentFiles(Vec<SentMount>);
@@ -27,6 +40,7 @@ struct SentMount {
     copy: PathBuf,
     /// The mount point in the container.
     target: PathBuf,
+    is_read_only: bool,
 }
 
 impl SentFiles {
@@ -37,6 +51,10 @@ impl SentFiles {
             original: layer.join(ENTRY),
             copy: directory.join(format!("sent-{index}")),
             target: target.to_owned(),
+            is_read_only: spec
+                .mounts
+                .iter()
+                .any(|mount| mount.target() == target && matches!(mount, Mount::Sent { read_only: true, .. })),
         });
         Self(mounts.collect())
     }
@@ -45,25 +63,54 @@ impl SentFiles {
     pub(super) fn sources(&self) -> impl Iterator<Item = (PathBuf, PathBuf)> {
         self.0.iter().map(|mount| (mount.target.clone(), mount.copy.clone()))
     }
+}
 
-    pub(super) fn copy(&self) -> Result<(), RuntimeError> {
-        self.0.iter().try_for_each(|SentMount { original, copy, target }| {
-            copy_tree(original, copy)
-                .map_err(|error| failed(format!("copy the sent files for {}", target.display()), error))
-        })
+impl Containers {
+    /// All copies get the current time. Call this once the container's directory and bundle exist.
+    pub(super) fn copy_sent_files(&self, assignment: &Assignment, sent: &SentFiles) -> Result<(), RuntimeError> {
+        // A container with a disk limit has its own file system, and a directory cannot be moved between two.
+        let has_own_disk = self.disks.of(&assignment.task).exists();
+        let mut reusable = Vec::new();
+        for SentMount { original, copy, target, is_read_only } in &sent.0 {
+            let is_reusable = *is_read_only && !has_own_disk && is_directory(original);
+            let provide = || {
+                let now = clock_gettime(ClockId::CLOCK_REALTIME)?;
+                if is_reusable && let Some(spare) = self.spare_copies.take(&assignment.service, target, copy)? {
+                    return outdated_copy::update(&spare, original, now);
+                }
+                let (parent, name) = copy.parent().zip(copy.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+                copy_tree(original, File::open(parent)?, name, now)
+            };
+            provide().map_err(|error| failed(format!("copy the sent files for {}", target.display()), error))?;
+            reusable.extend(is_reusable.then(|| ReusableCopy {
+                service: assignment.service.clone(),
+                target: target.clone(),
+                original: original.clone(),
+                path: copy.clone(),
+                completed: SystemTime::now(),
+            }));
+        }
+        if reusable.is_empty() {
+            return Ok(());
+        }
+        record::write(&self.bundle(&assignment.task).0, RECORD, &reusable)
+            .map_err(|error| failed("record the copies of its sent files".to_owned(), error))
     }
 }
 
-/// The copies get the current time.
-fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
-    let (parent, name) = to.parent().zip(to.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+/// A symlink is not followed.
+fn is_directory(path: &Path) -> bool {
+    path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir())
+}
+
+/// Copies a file or directory into the directory `parent`, as `name`. The copies get the modification time `time`.
+fn copy_tree(from: &Path, parent: impl AsFd, name: &OsStr, time: TimeSpec) -> io::Result<()> {
     let from = open(from, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())?;
-    let now = clock_gettime(ClockId::CLOCK_REALTIME)?;
     let adjust = |_: &Node, entry: &mut Entry| {
-        entry.mtime = (now.tv_sec(), u32::try_from(now.tv_nsec()).unwrap_or(0));
+        entry.mtime = (time.tv_sec(), u32::try_from(time.tv_nsec()).unwrap_or(0));
         true
     };
-    Copier { xattrs: Xattrs::None, replaces: false, adjust: &adjust }.copy(from, File::open(parent)?, name)
+    Copier { xattrs: Xattrs::None, replaces: false, adjust: &adjust }.copy(from, parent, name)
 }
 
 #[cfg(test)]
@@ -71,7 +118,6 @@ mod tests {
     use std::{
         fs,
         os::unix::fs::{MetadataExt, PermissionsExt, symlink},
-        time::SystemTime,
     };
 
     use super::*;
@@ -85,10 +131,10 @@ mod tests {
         fs::set_permissions(from.join("bin/run"), fs::Permissions::from_mode(0o750)).unwrap();
         fs::File::open(from.join("bin/run")).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
         symlink("/nowhere", from.join("link")).unwrap();
-        copy_tree(&from, &to).unwrap();
+        copy_tree(&from, File::open(&directory).unwrap(), "to".as_ref(), TimeSpec::new(7, 0)).unwrap();
         let copied = fs::metadata(to.join("bin/run")).unwrap();
         assert_eq!(copied.mode() & 0o7777, 0o750);
-        assert!(copied.mtime() > 0);
+        assert_eq!(copied.mtime(), 7);
         assert_eq!(fs::read_to_string(to.join("bin/run")).unwrap(), "text");
         assert_eq!(fs::read_link(to.join("link")).unwrap(), Path::new("/nowhere"));
     }
