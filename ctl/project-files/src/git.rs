@@ -86,10 +86,20 @@ fn check_ignore<'a>(
     let mut ignored = BTreeSet::new();
     for (top, entries) in questions {
         let Some(work_tree) = WorkTree::find(&top) else { continue };
-        let input = Vec::from_iter(entries.keys().flat_map(|name| name.iter().copied().chain([0])));
-        match work_tree.query_with_input(&top, &["check-ignore", "-z", "--stdin"], Some(&input)) {
-            Err(GitError::Failed { status, .. }) if status.code() == Some(1) => {}
-            listed => ignored.extend(split(&listed?).filter_map(|name| Some(entries.get(name)?.to_path_buf()))),
+        let select = |names: &[u8], options: &[&str]| match work_tree.query_with_input(
+            &top,
+            &[&["check-ignore", "-z", "--stdin"], options].concat(),
+            Some(names),
+        ) {
+            Err(GitError::Failed { status, .. }) if status.code() == Some(1) => Ok(Vec::new()),
+            selected => selected,
+        };
+        // A tracked file is not ignored. Git reads its whole index for each path to check that, so it is asked only
+        // about those that match a rule.
+        let names = Vec::from_iter(entries.keys().flat_map(|name| name.iter().copied().chain([0])));
+        let matching = select(&names, &["--no-index"])?;
+        if !matching.is_empty() {
+            ignored.extend(split(&select(&matching, &[])?).filter_map(|name| Some(entries.get(name)?.to_path_buf())));
         }
     }
     Ok(ignored)
