@@ -2,6 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
+use futures::{StreamExt, stream};
 use roster_client::{Client, ConnectOptions, Volumes, all, converge::Goal, lookup, stop::dependencies};
 use roster_ctl_common::{
     error::{Error, Outcome},
@@ -18,6 +19,9 @@ use roster_model::{
 use roster_proto::wire;
 
 use crate::{cli::Rm, console::failures::Failures, containers::plain, converge, volumes::volume_removal};
+
+/// As in Docker's client.
+const CONCURRENT_REMOVALS: usize = 50;
 
 enum ToRemove {
     Stack(String),
@@ -80,9 +84,10 @@ pub(crate) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, E
         refuse_moving(&stacks, options).await?;
     }
     let mut failures = Failures::default();
-    for (target, container) in of_containers {
-        let removed = failures.note(plain::remove(&transport, &container.id, args.force, args.volumes).await);
-        removed.map_or(Ok(()), |()| write_out(&format!("{target}\n")))?;
+    let removals = of_containers.iter().map(|(_, view)| plain::remove(&transport, &view.id, args.force, args.volumes));
+    let mut removals = stream::iter(removals).buffered(CONCURRENT_REMOVALS).zip(stream::iter(&of_containers));
+    while let Some((result, (target, _))) = removals.next().await {
+        failures.note(result).map_or(Ok(()), |()| write_out(&format!("{target}\n")))?;
     }
     failures.finish()?;
     for stack in removed_stacks {
