@@ -347,6 +347,13 @@ fn a_second_run_gets_the_files_that_were_generated_after_the_first() {
         project.write("site", text);
         assert_eq!(project.ok("run --rm tool cat /site"), text);
     }
+    // Once a user has scaled the service to 0, `run` must not change what a scale-up starts.
+    project.ok("up --settle 0s");
+    project.ok("scale tool=0");
+    project.write("site", "third");
+    assert_eq!(project.ok("run --rm tool cat /site"), "second");
+    project.ok("scale --settle 0s tool=1");
+    assert_eq!(project.ok("exec tool cat /site"), "second");
     project.ok("down");
     cluster.down();
 }

@@ -71,8 +71,7 @@ pub(crate) async fn prepare(
     sources.confirms_changes = !args.build && terminal::is_attended();
     sources.prepare(Purpose::Apply, false, client, options).await?;
     let spec = sources.loaded.stack.services.get(&id.name).cloned();
-    // A service without replicas can be updated without stopping anything.
-    if deployed.is_none_or(has_no_replicas) {
+    if deployed.zip(spec.as_ref()).is_none_or(|(deployed, file)| is_only_for_runs(deployed, file)) {
         deploy_without_replicas(&id, sources, guard, args.no_snapshot, options).await?;
     }
     args.service = id.to_string();
@@ -88,10 +87,18 @@ fn remove_dependencies(stack: &mut StackSpec, service: &ServiceName) {
     }
 }
 
+/// Marks a service that `run` has deployed without the replicas of its file. An apply removes the label.
+const DEPLOYED_BY_RUN_LABEL: &str = "roster.deployed-by-run";
 const NO_REPLICAS: Mode = Mode::Replicated { replicas: 0 };
 
 fn has_no_replicas(spec: &ServiceSpec) -> bool {
     spec.mode == NO_REPLICAS && spec.autoscale.is_none()
+}
+
+/// Whether `run` may update the service. It may not if a user has scaled the service to 0, because a later scale-up
+/// would then start the checkout's version.
+fn is_only_for_runs(deployed: &ServiceSpec, file: &ServiceSpec) -> bool {
+    has_no_replicas(deployed) && (has_no_replicas(file) || deployed.labels.contains_key(DEPLOYED_BY_RUN_LABEL))
 }
 
 /// Returns whether the task of a deployed service is to use the edited sources, and warns of the file's settings that
@@ -115,7 +122,7 @@ fn compare_with_file(
     let Some(file) = loaded.stack.services.get(&id.name) else { return Ok(uses_sources) };
     let is_built = loaded.builds.contains_key(&id.name);
     // An earlier `run` has deployed the service, with the variables and the project files of that time.
-    uses_sources |= has_no_replicas(deployed) && !has_no_replicas(file);
+    uses_sources |= is_only_for_runs(deployed, file) && !has_no_replicas(file);
     if project::is_selected() {
         uses_sources |= is_built || file_settings::has_other_image(&deployed.task, &file.task);
         file_settings::add_to_request(request, &file.task);
@@ -125,7 +132,7 @@ fn compare_with_file(
     }
     let mut keys = file_settings::differing_keys(request, &deployed.task, &file.task);
     keys.retain(|key| !(uses_sources && *key == "image"));
-    let is_deployed_again = uses_sources && has_no_replicas(deployed);
+    let is_deployed_again = uses_sources && is_only_for_runs(deployed, file);
     if !keys.is_empty() && !is_deployed_again {
         notice::warn(&format!(
             "this runs {id} with its deployed settings, which differ from the file in: {}; `rctl apply {}` deploys the \
@@ -163,6 +170,9 @@ async fn deploy_without_replicas(
 ) -> Result<(), Error> {
     notice::note(&format!("deploying {id} without replicas, and its dependencies"));
     if let Some(spec) = sources.loaded.stack.services.get_mut(&id.name) {
+        if !has_no_replicas(spec) {
+            spec.labels.insert(DEPLOYED_BY_RUN_LABEL.to_owned(), "true".to_owned());
+        }
         (spec.mode, spec.autoscale, spec.schedule) = (NO_REPLICAS, None, None);
     }
     let (wanted, transport) = (sources.wanted(), roster_client::connected(options).await?);
