@@ -60,8 +60,19 @@ impl Dispatcher {
     /// Call this after the node's registration, which confirms that this controller's state is current. Call it before
     /// the session opens, because through the session the node could be told to delete data.
     pub(super) async fn detect_lost_changes(&self, id: &NodeId, seen: Version) -> Result<(), ChangeError> {
+        let recorded = || self.initial_generations.current(&self.cluster);
+        let initial = recorded().and_then(|recorded| recorded.1.get(id).copied());
+        self.commit_findings(id, seen, initial).await?;
+        // After a failed commit, the agent connects again, and must be compared with the same generation.
+        if let Some(mut recorded) = recorded() {
+            recorded.1.remove(id);
+        }
+        Ok(())
+    }
+
+    /// `initial` is the node's generation at the start of the term, unless it has connected since.
+    async fn commit_findings(&self, id: &NodeId, seen: Version, initial: Option<Version>) -> Result<(), ChangeError> {
         let state = self.cluster.read();
-        let initial = self.initial_generations.current(&self.cluster).and_then(|mut recorded| recorded.1.remove(id));
         // `since` equals `joined` until the node first becomes Ready. Until then, its agent may still have the
         // assignment set of another cluster, whose generation means nothing here.
         let Some(node) = state.nodes.get(id).filter(|node| node.since != node.joined) else { return Ok(()) };
