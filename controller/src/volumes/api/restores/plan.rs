@@ -22,7 +22,6 @@ use roster_model::{
     spec::{Placement, Resources},
     units::Bytes,
 };
-use roster_project_files::identity;
 use roster_proto::wire::{self, restore_order::Step, volume_answer::Answer, volume_request::Request};
 use tonic::Status;
 
@@ -83,7 +82,7 @@ impl<'a> Checker<'a> {
     ) -> Option<String> {
         planned.recent_files = std::mem::take(&mut target.recent_files);
         if let Some((other, earlier)) =
-            self.directories.iter().find(|(other, earlier)| overlap(item, &target, other, earlier))
+            self.directories.iter().find(|(other, earlier)| overlap(&item.node, &target, &other.node, earlier))
         {
             planned.is_duplicate = other.location == item.location && other.node != item.node;
             let obstacle = format!("it overlaps with {}; restore one after the other", earlier.resolved_path);
@@ -114,14 +113,19 @@ impl<'a> Checker<'a> {
 
 /// Whether two items go to the same host path, or one goes inside the other, so that their switches would interfere.
 /// Paths on different nodes overlap only if the nodes share the files, as through a file server.
-fn overlap(item: &Item, target: &wire::RestoreTarget, other: &Item, other_target: &wire::RestoreTarget) -> bool {
+fn overlap(
+    node: &NodeId,
+    target: &wire::RestoreTarget,
+    other_node: &NodeId,
+    other_target: &wire::RestoreTarget,
+) -> bool {
     let (path, other_path) = (Path::new(&target.resolved_path), Path::new(&other_target.resolved_path));
     if target.resolved_path.is_empty() || !path.starts_with(other_path) && !other_path.starts_with(path) {
         return false;
     }
     match (&target.identity, &other_target.identity) {
-        _ if item.node == other.node => true,
-        (Some(found), Some(other_found)) if path == other_path => identity::is_same(found, other_found),
+        _ if node == other_node => true,
+        (Some(found), Some(other_found)) if path == other_path => survey::is_same_file(found, other_found),
         (Some(found), Some(other_found)) => found.is_on_file_server && other_found.is_on_file_server,
         _ => false,
     }
@@ -261,4 +265,25 @@ async fn free_space(api: &VolumesApi, nodes: &BTreeSet<NodeId>) -> BTreeMap<Node
         }
     }
     space
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_server_and_its_client_have_the_same_directory_in_either_order() {
+        let on = |node: &str, is_on_file_server| {
+            let identity = wire::FileIdentity { boot_id: node.to_owned(), device: 1, inode: 7, is_on_file_server };
+            let resolved_path = "/srv/data".to_owned();
+            (
+                node.parse().unwrap(),
+                wire::RestoreTarget { resolved_path, identity: Some(identity), ..Default::default() },
+            )
+        };
+        let (server, client, other) = (on("server", false), on("client", true), on("other", false));
+        assert!(overlap(&server.0, &server.1, &client.0, &client.1));
+        assert!(overlap(&client.0, &client.1, &server.0, &server.1));
+        assert!(!overlap(&server.0, &server.1, &other.0, &other.1));
+    }
 }
