@@ -192,8 +192,7 @@ fn prepared(
 }
 
 fn is_standard_syntax(syntax: &str) -> bool {
-    let name = syntax.trim_start_matches("docker.io/");
-    name.starts_with("docker/dockerfile") || name.starts_with("docker/dockerfile-upstream")
+    syntax.trim_start_matches("docker.io/").starts_with("docker/dockerfile")
 }
 
 fn check_platform(wanted: &Platform, host: &Platform) -> Result<(), BuildError> {

@@ -88,7 +88,7 @@ impl<'a> Revert<'a> {
         } else if is_node_lost {
             revert.leave_lost_node(copy)?;
         } else {
-            revert.to = revert.target(copy)?;
+            revert.to = revert.target(copy);
         }
         Ok(revert)
     }
@@ -132,19 +132,15 @@ impl<'a> Revert<'a> {
 
     /// The node for a revert of volumes whose own node is Ready. A snapshot is copied to that node. Any other copy is
     /// used on the node where it is, unless the replicas cannot move there.
-    fn target(&self, copy: &VolumeCopy) -> Result<NodeId, CommandError> {
+    fn target(&self, copy: &VolumeCopy) -> NodeId {
         let (state, owner) = (self.state, self.group.node);
-        let can_stay = state.node_is_ready(owner);
-        if can_stay && (copy.reason.is_snapshot() || copy.node == *owner) {
-            return Ok(owner.clone());
+        if copy.reason.is_snapshot() || copy.node == *owner {
+            return owner.clone();
         }
         let volumes = self.copies.keys().copied().cloned().collect_set();
-        let check = |node| check_target(&VolumeGroup::containing(state, &copy.of)?, state, &volumes, node);
-        match check(Some(&copy.node)) {
-            Err(_) if can_stay => Ok(owner.clone()),
-            Err(_) => check(None),
-            Ok(node) => Ok(node),
-        }
+        VolumeGroup::containing(state, &copy.of)
+            .and_then(|group| check_target(&group, state, &volumes, &copy.node))
+            .unwrap_or_else(|_| owner.clone())
     }
 
     /// The group of a revert in progress, if that can still be completed. `first` is one of its volumes.
@@ -166,7 +162,7 @@ impl<'a> Revert<'a> {
             };
             group.lost_directories.clone_from(&moved.lost.directories);
             volumes.extend(moved.lost.volumes.iter().cloned());
-            check_target(&group, state, &volumes, Some(&moved.to))?;
+            check_target(&group, state, &volumes, &moved.to)?;
         }
         VolumeGroup::in_place(state, first)
     }
@@ -211,7 +207,7 @@ fn check_target(
     group: &VolumeGroup<'_>,
     state: &ClusterState,
     volumes: &BTreeSet<VolumeName>,
-    node: Option<&NodeId>,
+    node: &NodeId,
 ) -> Result<NodeId, CommandError> {
     // An anonymous volume on a lost node does not hold its replica back.
     let pins_replica = |name: &&VolumeName| !name.is_of_replica() || state.node_is_ready(group.node);
@@ -221,7 +217,7 @@ fn check_target(
              `rctl volume rm --force {name}`"
         )));
     }
-    group.target(node)
+    group.target(Some(node))
 }
 
 fn with_placement_advice(refusal: CommandError) -> CommandError {

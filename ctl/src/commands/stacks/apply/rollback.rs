@@ -179,7 +179,7 @@ pub(super) async fn wait_or_roll_back(
             // Only a limited number of snapshots is kept, so one of the failed revision's data could displace the one
             // from before that revision.
             let apply = Apply { prune: prunes, skip_snapshots: true, ..Apply::new(&wanted) };
-            // The user is not asked, because the rollback prunes only the services that the failed apply has created.
+            // The user is not asked, because the rollback prunes only services that its target does not have.
             let mut review =
                 Review::new(transport, (!quiet).then(Reveal::default)).confirmed_by(&Confirm { yes: true });
             let (version, mut plan) = review.run(apply).await?;
