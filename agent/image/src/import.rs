@@ -14,8 +14,6 @@ use std::{
     sync::Arc,
 };
 
-use roster_archive::Root;
-
 use crate::{
     config::ParsedConfig,
     digest::Digest,
@@ -29,7 +27,7 @@ use crate::{
     reference::Name,
     store::{Staging, Store, interrupted::UnpackedLayers, is_taken},
     tar_split::Recorder,
-    unpack::{self, Destination},
+    unpack::{self, Destination, base::Base},
 };
 
 #[derive(Debug)]
@@ -140,7 +138,7 @@ impl Import {
         input: impl Read,
         blob: Option<Blob>,
         place: &str,
-        base: Option<&Root>,
+        base: Option<Base>,
     ) -> Result<(), ImageError> {
         let budget = self.budget;
         let chain = image.next_chain();

@@ -28,10 +28,9 @@ pub(super) struct LayerReader<'r> {
 }
 
 #[derive(Debug)]
-pub(super) struct LayerFile<'r> {
+pub(super) struct LayerFile {
     pub(super) file: File,
     pub(super) stat: FileStat,
-    pub(super) parent: &'r OwnedFd,
 }
 
 impl<'r> LayerReader<'r> {
@@ -40,7 +39,7 @@ impl<'r> LayerReader<'r> {
     }
 
     /// `None` if the entry at `path` is not a regular file.
-    pub(super) fn open(&mut self, path: &Path) -> nix::Result<Option<LayerFile<'_>>> {
+    pub(super) fn open(&mut self, path: &Path) -> nix::Result<Option<LayerFile>> {
         let Some((directory, name)) = path.parent().zip(path.file_name()) else { return Ok(None) };
         let parent = match self.parent.take() {
             Some(last) if last.0.as_os_str() == directory.as_os_str() => last,
@@ -52,6 +51,6 @@ impl<'r> LayerReader<'r> {
             return Ok(None);
         }
         let file = open_beneath(parent, name.as_ref(), OFlag::O_RDONLY, ResolveFlag::RESOLVE_NO_XDEV)?.into();
-        Ok(Some(LayerFile { file, stat, parent }))
+        Ok(Some(LayerFile { file, stat }))
     }
 }

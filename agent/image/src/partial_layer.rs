@@ -30,7 +30,7 @@ impl PartialLayer {
         let mut out = Counted { inner: out, written: 0, known: 0 };
         let tail = |file| Tail { file, growth: &self.growth, heartbeat };
         let (recipe, layer) = self.open()?;
-        let followed = tar_split::reassemble(tail(recipe), &layer, &mut out, tail);
+        let followed = tar_split::reassemble(tail(recipe), &layer, &mut out, |content| Ok(tail(content.source.file)));
         if followed.is_ok() || !self.growth.look().spoilt {
             return followed.and_then(|()| out.flush());
         }
@@ -44,7 +44,7 @@ impl PartialLayer {
         }
         let (recipe, layer) = self.open()?;
         (out.known, out.written) = (out.written, 0);
-        tar_split::reassemble(recipe, &layer, &mut out, |file| file)?;
+        tar_split::reassemble(recipe, &layer, &mut out, |content| Ok(content.source.file))?;
         out.flush()
     }
 

@@ -56,6 +56,8 @@ pub(super) struct Recorder {
     contents: Option<File>,
     failure: Option<io::Error>,
     growth: Arc<UnpackProgress>,
+    /// Bytes of the archive that have been read.
+    offset: u64,
     /// Bytes read since the last progress notification.
     untold: usize,
 }
@@ -85,12 +87,18 @@ impl Recorder {
             contents: None,
             failure: None,
             growth,
+            offset: 0,
             untold: 0,
         })
     }
 
     pub(super) fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// The position in the archive of the next byte that is read.
+    pub(super) fn offset(&self) -> u64 {
+        self.offset
     }
 
     /// Declares that the next `size` bytes are the content of the file at `path`.
@@ -139,6 +147,7 @@ impl Recorder {
     fn saw(&mut self, mut data: &[u8]) {
         let of_file = usize::try_from(self.content).unwrap_or(usize::MAX).min(data.len());
         self.content -= of_file as u64;
+        self.offset += data.len() as u64;
         self.untold += data.len();
         data = &data[of_file..];
         self.literal.extend_from_slice(data);
@@ -251,7 +260,17 @@ pub(super) fn length(recipe: &Path) -> io::Result<u64> {
 
 /// Writes the archive.
 pub(super) fn follow(recipe: &Path, layer: &Path, out: &mut impl Write) -> io::Result<()> {
-    reassemble(File::open(recipe)?, &Root::layer(layer)?, out, |file| file)
+    reassemble(File::open(recipe)?, &Root::layer(layer)?, out, |content| Ok(content.source.file))
+}
+
+/// A file of the layer that is about to be written into the archive.
+pub(super) struct Content<'p> {
+    pub(super) path: &'p Path,
+    pub(super) source: LayerFile,
+    /// Its position in the archive.
+    pub(super) offset: u64,
+    /// The number of bytes that the archive takes from it.
+    pub(super) size: u64,
 }
 
 /// Writes the archive from an open recipe and layer directory. `reader` wraps each file to read its content.
@@ -259,18 +278,28 @@ pub(super) fn reassemble<C: Read>(
     recipe: impl Read,
     layer: &Root,
     out: &mut impl Write,
-    reader: impl Fn(File) -> C,
+    reader: impl Fn(Content<'_>) -> io::Result<C>,
 ) -> io::Result<()> {
-    let mut layer = LayerReader::new(layer);
+    let (mut layer, mut offset, mut buffer) = (LayerReader::new(layer), 0, vec![0; STEP]);
     read(recipe, &mut |part| match part {
-        Part::Literal(bytes) => out.write_all(bytes),
+        Part::Literal(bytes) => {
+            offset += bytes.len() as u64;
+            out.write_all(bytes)
+        }
         Part::Content(path, size) => {
-            let Some(LayerFile { file, .. }) = layer.open(&path)? else {
+            let Some(source) = layer.open(&path)? else {
                 return Err(io::Error::other(format!("{} is not a regular file", path.display())));
             };
-            let step = usize::try_from(size).map_or(STEP, |size| size.min(STEP));
-            let copied = io::copy(&mut BufReader::with_capacity(step, reader(file).take(size)), out)?;
-            if copied == size { Ok(()) } else { Err(io::Error::other(format!("{} has changed", path.display()))) }
+            let mut file = reader(Content { path: &path, source, offset, size })?.take(size);
+            // `io::copy` would try to copy within the kernel, which takes several more system calls for a small file.
+            while file.limit() > 0 {
+                match file.read(&mut buffer)? {
+                    0 => return Err(io::Error::other(format!("{} has changed", path.display()))),
+                    length => out.write_all(&buffer[..length])?,
+                }
+            }
+            offset += size;
+            Ok(())
         }
     })
 }

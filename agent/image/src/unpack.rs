@@ -9,7 +9,7 @@
 //! expose the host's disks, so they are skipped with a debug log. The one exception is the character device 0/0, a
 //! whiteout.
 
-mod base;
+pub(super) mod base;
 mod layer;
 mod read_ahead;
 mod route;
@@ -20,12 +20,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use roster_archive::{
-    Root,
-    read::{TarReader, Trailer},
-};
+use roster_archive::read::{TarReader, Trailer};
 
-use self::{layer::Layer, read_ahead::read_ahead};
+use self::{base::Base, layer::Layer, read_ahead::read_ahead};
 use crate::{
     compression::CompressionFormat,
     digest::{Digest, Hashing},
@@ -48,12 +45,12 @@ pub(super) struct Unpacked {
 }
 
 /// Where a layer's files are stored.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Destination<'d> {
     /// An empty directory.
     pub(super) directory: &'d Path,
     /// Another layer of the store. A file that is the same in it becomes a hard link to that one.
-    pub(super) base: Option<&'d Root>,
+    pub(super) base: Option<Base>,
 }
 
 impl<'d> Destination<'d> {
@@ -75,15 +72,19 @@ pub(super) fn unpack(
 ) -> Result<Unpacked, ImageError> {
     let target = destination.directory;
     let failed = |error| ImageError::reading(place, error);
+    let (packing, input) = CompressionFormat::of(input).map_err(failed)?;
+    // The offsets of a base's files are those in the input, and would be wrong after decompression.
+    let base = destination.base.filter(|_| packing == CompressionFormat::Plain);
+    let destination = Destination { directory: target, base };
     let extract = |plain: &mut dyn Read| {
         let plain = Guarded::new(plain, limits.keeps_reserve.then_some(target));
         let plain = Budgeted { inner: plain, left: budget, limit: limits.unpacked_bytes, place };
         extract(plain, place, destination, lowers, limits, recorder)
     };
-    match CompressionFormat::of(input).map_err(failed)? {
+    match packing {
         // Hash only once: hashing is most of the work, and without compression both digests are the same.
-        (packing @ CompressionFormat::Plain, input) => extract(&mut packing.decoder_for(input, place).map_err(failed)?),
-        (packing, input) => {
+        CompressionFormat::Plain => extract(&mut packing.decoder_for(input, place).map_err(failed)?),
+        _ => {
             let mut blob = Hashing::new(input);
             let decoder = packing.decoder_for(&mut blob, place).map_err(failed)?;
             let unpacked =

@@ -1,96 +1,76 @@
-//! Shares a new layer's unchanged files with an earlier layer, as hard links. No file of a layer is ever written to.
+//! Shares a patched layer's unchanged files with its base layer, as hard links. No file of a layer is ever written to.
+//!
+//! The thread that reassembles the archive reports each file that it reads from the base. An entry whose content begins
+//! at the same offset, and has the same size, has that file's content, so nothing is read again to compare them.
 
 use std::{
     collections::HashSet,
-    io::{self, Cursor, Read, Seek},
+    io,
     os::fd::OwnedFd,
-    path::Path,
+    path::{Path, PathBuf},
+    sync::mpsc::Receiver,
 };
 
-use nix::{errno::Errno, fcntl::AtFlags, unistd::linkat};
-use roster_archive::{Root, Xattrs, read::Entry};
+use nix::{errno::Errno, fcntl::AtFlags, sys::stat::FileStat, unistd::linkat};
+use roster_archive::read::Entry;
 use tar::EntryType;
 
-use crate::layer_reader::{LayerFile, LayerReader};
-
-/// Contents are compared in pieces of this size.
-const PIECE: u64 = 64 << 10;
+/// A file of the base that has no extended attributes, and whose whole content is part of the archive.
+#[derive(Debug)]
+pub(crate) struct BaseFile {
+    /// Where its content begins in the archive.
+    pub(crate) offset: u64,
+    pub(crate) path: PathBuf,
+    pub(crate) stat: FileStat,
+}
 
 #[derive(Debug)]
-pub(super) struct Base<'b> {
-    reader: LayerReader<'b>,
+pub(crate) struct Base {
+    directory: OwnedFd,
+    /// In the order of their offsets. Each arrives before its content does.
+    files: Receiver<BaseFile>,
+    /// The first received file that no entry has reached yet.
+    next: Option<BaseFile>,
     /// The inodes that are already in the new layer. Linking one twice would join two files that the archive separates.
     linked: HashSet<u64>,
 }
 
-pub(super) enum Outcome {
-    Linked,
-    /// The file must be created. This has the beginning of its content, which the comparison has consumed.
-    NotLinked(Box<dyn Read>),
-}
-
-impl<'b> Base<'b> {
-    pub(super) fn new(root: &'b Root) -> Self {
-        Self { reader: LayerReader::new(root), linked: HashSet::new() }
+impl Base {
+    pub(crate) fn new(directory: OwnedFd, files: Receiver<BaseFile>) -> Self {
+        Self { directory, files, next: None, linked: HashSet::new() }
     }
 
-    /// Links the base's file at `path` into the directory `parent`, if it has the entry's metadata and content.
+    /// Links the base's file at `path` into the directory `parent`, if it has the entry's metadata and content. That
+    /// content begins at `offset` in the archive. Returns whether the file was linked.
     pub(super) fn link_if_same(
         &mut self,
         parent: &OwnedFd,
         path: &Path,
         entry: &Entry,
-        content: &mut impl Read,
-    ) -> io::Result<Outcome> {
-        let candidate = open_candidate(&mut self.reader, path, entry)?;
-        let candidate = candidate.filter(|old| !self.linked.contains(&old.stat.st_ino));
-        let Some(LayerFile { mut file, stat, parent: old_parent }) = candidate else {
-            return Ok(Outcome::NotLinked(Box::new(io::empty())));
-        };
-        let mut equal_bytes = 0;
-        let mut new = Vec::new();
-        while equal_bytes < entry.size {
-            let length = PIECE.min(entry.size - equal_bytes) as usize;
-            new.resize(length, 0);
-            content.read_exact(&mut new)?;
-            let mut old = vec![0; length];
-            file.read_exact(&mut old)?;
-            if old != new {
-                file.rewind()?;
-                return Ok(Outcome::NotLinked(Box::new(file.take(equal_bytes).chain(Cursor::new(new)))));
-            }
-            equal_bytes += length as u64;
+        offset: u64,
+    ) -> io::Result<bool> {
+        let Some(file) = self.take_file_at(offset) else { return Ok(false) };
+        if file.path != path || !has_metadata(&file.stat, entry) || !self.linked.insert(file.stat.st_ino) {
+            return Ok(false);
         }
-        let name = path.file_name().unwrap_or_default();
-        match linkat(old_parent, name, parent, name, AtFlags::empty()) {
-            // The file has reached the file system's limit of hard links.
-            Err(Errno::EMLINK) => {
-                file.rewind()?;
-                Ok(Outcome::NotLinked(Box::new(file)))
-            }
-            linked => {
-                linked?;
-                self.linked.insert(stat.st_ino);
-                Ok(Outcome::Linked)
-            }
+        match linkat(&self.directory, path, parent, path.file_name().unwrap_or_default(), AtFlags::empty()) {
+            // The file has reached the file system's limit of hard links, or its path that of one system call.
+            Err(Errno::EMLINK | Errno::ENAMETOOLONG) => Ok(false),
+            linked => Ok(linked.map(|()| true)?),
         }
+    }
+
+    fn take_file_at(&mut self, offset: u64) -> Option<BaseFile> {
+        self.next = self.next.take().into_iter().chain(self.files.try_iter()).find(|file| file.offset >= offset);
+        self.next.take_if(|file| file.offset == offset)
     }
 }
 
-/// The base's file, if only its content can differ from the entry. Files with extended attributes are not shared.
-fn open_candidate<'r>(base: &'r mut LayerReader<'_>, path: &Path, entry: &Entry) -> io::Result<Option<LayerFile<'r>>> {
-    if entry.kind != EntryType::Regular || entry.sparse.is_some() || !entry.xattrs.is_empty() {
-        return Ok(None);
-    }
-    let old = match base.open(path) {
-        Ok(None) | Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => return Ok(None),
-        Ok(Some(old)) => old,
-        Err(errno) => return Err(errno.into()),
-    };
-    let stat = &old.stat;
-    let is_candidate = stat.st_size.cast_unsigned() == entry.size
+fn has_metadata(stat: &FileStat, entry: &Entry) -> bool {
+    entry.kind == EntryType::Regular
+        && entry.sparse.is_none()
+        && entry.xattrs.is_empty()
+        && stat.st_size.cast_unsigned() == entry.size
         && (stat.st_mode & 0o7777, stat.st_uid, stat.st_gid) == (entry.mode, entry.uid, entry.gid)
         && (stat.st_mtime, stat.st_mtime_nsec) == (entry.mtime.0, entry.mtime.1.into())
-        && !Xattrs::Image.is_any_set(&old.file)?;
-    Ok(is_candidate.then_some(old))
 }

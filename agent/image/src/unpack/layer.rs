@@ -30,7 +30,7 @@ use tar::EntryType;
 
 use super::{
     Destination,
-    base::{Base, Outcome},
+    base::Base,
     route::{self, ResolveError},
 };
 use crate::{
@@ -52,7 +52,7 @@ pub(super) struct Layer<'l> {
     root: Root,
     /// The layers below, topmost first.
     lowers: Vec<Root>,
-    base: Option<Base<'l>>,
+    base: Option<Base>,
     /// The directory of the last entry, unless an entry has been removed since.
     last_directory: Option<(Rc<OwnedFd>, PathBuf)>,
     place: &'l str,
@@ -75,7 +75,7 @@ impl<'l> Layer<'l> {
         let open = |path: &Path| Root::layer(path).map_err(|error| ImageError::io("open", path, error));
         let root = open(destination.directory)?;
         let lowers = lowers.iter().rev().map(|lower| open(lower)).collect::<Result<_, _>>()?;
-        let base = destination.base.map(Base::new);
+        let base = destination.base;
         let mut layer = Self {
             root,
             lowers,
@@ -158,9 +158,9 @@ impl<'l> Layer<'l> {
         let path = parent.join(name);
         self.clear(&dir, &path)?;
         self.size += entry.size;
-        let mut beginning: Box<dyn Read> = Box::new(io::empty());
         // A recipe can only refer to a whole file, so it holds the data of a sparse file itself.
         let mut recorder = if entry.sparse.is_none() { self.recorder } else { None };
+        let offset = recorder.map(|recorder| recorder.borrow().offset());
         // The content is declared before any of it is read. Without a base, that waits until the file exists, because
         // other nodes may be following the recipe.
         let mut declare_content = || {
@@ -168,15 +168,17 @@ impl<'l> Layer<'l> {
                 recorder.borrow_mut().file(&path, entry.size);
             }
         };
-        if let Some(base) = &mut self.base {
+        let mut first_byte = Vec::new();
+        if let Some((base, offset)) = self.base.as_mut().zip(offset) {
             declare_content();
-            let outcome = base.link_if_same(&dir, &path, entry, &mut content);
-            match outcome.map_err(|error| ImageError::io("link", &path, error))? {
-                Outcome::Linked => return Ok(()),
-                Outcome::NotLinked(consumed) => beginning = consumed,
+            // Once the content has begun to arrive, the base's file has been reported.
+            let read = content.by_ref().take(1).read_to_end(&mut first_byte);
+            read.map_err(|error| ImageError::reading(self.place, error))?;
+            if base.link_if_same(&dir, &path, entry, offset).map_err(|error| ImageError::io("link", &path, error))? {
+                return Ok(());
             }
         }
-        let content = beginning.chain(content);
+        let content = first_byte.as_slice().chain(content);
         let fill = |file: &File| {
             declare_content();
             let mut pending = 0;
