@@ -12,7 +12,10 @@ use std::{
 
 use roster_ctl_common::{error::Error, image_archive::hex};
 use roster_model::id::StackName;
-use roster_project_files::{history::Fetched, listing::Listing};
+use roster_project_files::{
+    history::Fetched,
+    listing::{Entry, Listing},
+};
 use roster_util::atomic::{self, Durability};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -71,14 +74,16 @@ impl Comparison {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct UploadedImage<'a> {
     id: String,
-    listing: Cow<'a, Listing>,
+    /// A sorted list, from which a map is built much faster than by inserting each path.
+    files: Vec<(Cow<'a, Path>, Cow<'a, Entry>)>,
 }
 
 impl<'a> UploadedImage<'a> {
     /// `None` unless the source's last image has this ID.
     pub(crate) fn read_listing(source: &Path, id: &str) -> Option<Listing> {
         let this: Self = CacheFile::new("uploaded", source).read();
-        (this.id == id).then(|| this.listing.into_owned())
+        (this.id == id)
+            .then(|| this.files.into_iter().map(|(path, entry)| (path.into_owned(), entry.into_owned())).collect())
     }
 
     /// The files of an image of `source`, from the cache or else from a node. `None` if no node has the image.
@@ -90,8 +95,9 @@ impl<'a> UploadedImage<'a> {
     }
 
     pub(crate) fn save(source: &Path, id: &str, listing: &'a Listing) {
+        let files = listing.iter().map(|(path, entry)| (Cow::from(path), Cow::Borrowed(entry))).collect();
         // Without a writable cache, or with a name that is not UTF-8, the next apply gets the listing from a node.
-        _ = CacheFile::new("uploaded", source).write(&Self { id: id.to_owned(), listing: Cow::Borrowed(listing) });
+        _ = CacheFile::new("uploaded", source).write(&Self { id: id.to_owned(), files });
     }
 }
 

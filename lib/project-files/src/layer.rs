@@ -126,7 +126,10 @@ impl Files {
     /// `checkout_owner` is for read-only mounts: see [`permissions`]. A missing source becomes an empty directory, and so
     /// does each missing one of the `mount_points`.
     pub fn pack(&self, checkout_owner: Option<Owner>, mount_points: &BTreeSet<PathBuf>) -> Result<Layer, Error> {
-        let (mut tar, mut entries) = (Builder::new(Vec::new()), Vec::new());
+        let size = self.files.iter().map(|(_, metadata)| size(metadata)).sum::<u64>();
+        // Each file has a header, and less than a header's size of padding.
+        let capacity = size + 2 * HEADER_SIZE * self.files.len() as u64;
+        let (mut tar, mut entries) = (Builder::new(Vec::with_capacity(capacity as usize)), Vec::new());
         for (name, metadata) in &self.files {
             let path = join(&self.source, name);
             let entry = append(&mut tar, &path, name, metadata, checkout_owner).map_err(unreadable(&path))?;
@@ -141,7 +144,7 @@ impl Files {
                 listing.insert(name.to_owned(), Entry::directory(0o755));
             }
         }
-        Ok(Layer { tar: tar.into_inner()?, listing, size: self.files.iter().map(|(_, metadata)| size(metadata)).sum() })
+        Ok(Layer { tar: tar.into_inner()?, listing, size })
     }
 }
 

@@ -1,7 +1,7 @@
 //! The records of a stored directory. They are in the volume, so that moves and exports include them.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet},
     ffi::OsString,
     fs, io,
     os::unix::ffi::OsStringExt,
@@ -18,8 +18,8 @@ pub const FILE: &str = roster_model::spec::sent_files::STORED_MANIFEST;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Manifest {
-    /// By the [`key`] of the path in the volume.
-    files: HashMap<String, MergedFile>,
+    /// By the [`key`] of the path in the volume. That is nearly the order of the paths, so records are sorted quickly.
+    files: BTreeMap<String, MergedFile>,
     /// The image that each service last merged, by service and subpath.
     pub(crate) images: BTreeMap<String, String>,
     /// By subpath, the directories below it in which Git tracked nothing at the last apply. Each path is a [`key`].
@@ -126,6 +126,20 @@ impl Manifest {
         self.images.keys().filter_map(|key| Some(Path::new(key.split_once(' ')?.1)))
     }
 
+    /// Calls `visit` with each file at or below `subpath`, and its path relative to that.
+    pub(crate) fn update_files(
+        &mut self,
+        subpath: &Path,
+        mut visit: impl FnMut(&Path, &mut MergedFile),
+    ) -> io::Result<()> {
+        for (key, file) in &mut self.files {
+            if let Ok(inner) = decode_key(key)?.strip_prefix(subpath) {
+                visit(inner, file);
+            }
+        }
+        Ok(())
+    }
+
     /// The records as the mount of `subpath` sees them.
     pub(crate) fn records(&self, subpath: &Path) -> io::Result<Records> {
         let (own_depth, mut records) = (subpath.iter().count(), Vec::new());
@@ -145,5 +159,7 @@ impl Manifest {
 }
 
 pub(crate) fn decode_key(key: &str) -> io::Result<PathBuf> {
-    Ok(OsString::from_vec(hex::decode(key).map_err(io::Error::other)?).into())
+    let mut bytes = vec![0; key.len() / 2];
+    hex::decode_to_slice(key, &mut bytes).map_err(io::Error::other)?;
+    Ok(OsString::from_vec(bytes).into())
 }

@@ -169,7 +169,7 @@ impl Preview {
         if self.edits.is_empty() {
             return Ok(Vec::new());
         }
-        let (records, merged_images) = remote.records().await?;
+        let (records, merged_images) = remote.recorded_with_images(&self.edits.keys().cloned().collect()).await?;
         // Nothing is merged until a container starts, for example that of a scheduled job.
         if merged_images == self.merged_images {
             return Ok(Vec::new());

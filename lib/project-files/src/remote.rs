@@ -53,16 +53,19 @@ impl Remote<'_> {
         Ok(all)
     }
 
-    async fn in_batches(&self, operation: Operation, files: Vec<ProjectFile>) -> Result<Vec<ProjectFile>, Error> {
-        let mut found = Vec::new();
+    /// The result has the files of all responses, and the other fields of the last.
+    async fn in_batches(&self, operation: Operation, files: Vec<ProjectFile>) -> Result<ProjectFilesResponse, Error> {
+        let mut all = ProjectFilesResponse::default();
         for batch in batches(files) {
-            found.extend(self.collect(operation, batch).await?.files);
+            let mut response = self.collect(operation, batch).await?;
+            all.files.append(&mut response.files);
+            all = ProjectFilesResponse { files: all.files, ..response };
         }
-        Ok(found)
+        Ok(all)
     }
 
     async fn for_paths(&self, operation: Operation, paths: &BTreeSet<PathBuf>) -> Result<Listing, Error> {
-        Ok(decode_all(self.in_batches(operation, encode_paths(paths)).await?)?)
+        Ok(decode_all(self.in_batches(operation, encode_paths(paths)).await?.files)?)
     }
 
     /// All files of an image.
@@ -101,7 +104,16 @@ impl Remote<'_> {
 
     /// The paths as they were last merged.
     pub(crate) async fn recorded(&self, paths: &BTreeSet<PathBuf>) -> Result<Records, Error> {
-        decode_records(self.in_batches(Operation::Recorded, encode_paths(paths)).await?)
+        Ok(self.recorded_with_images(paths).await?.0)
+    }
+
+    /// Like [`Self::records`], for at least one path.
+    pub(crate) async fn recorded_with_images(
+        &self,
+        paths: &BTreeSet<PathBuf>,
+    ) -> Result<(Records, BTreeMap<String, String>), Error> {
+        let response = self.in_batches(Operation::Recorded, encode_paths(paths)).await?;
+        Ok((decode_records(response.files)?, response.merged_images))
     }
 
     /// The paths as they are now.

@@ -16,7 +16,8 @@ mod scan;
 mod staging;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, HashSet},
+    ffi::OsStr,
     fs::{self, File, Permissions},
     io,
     os::unix::fs::{MetadataExt, PermissionsExt, fchown, lchown},
@@ -221,15 +222,18 @@ impl StoredDirectory {
     /// Records which files this mount provides. Those that an empty source has left are in no deployed image.
     fn record_provider(&mut self, wanted: &Listing) -> io::Result<()> {
         let (depth, is_empty) = (self.subpath.iter().count(), !has_content(wanted));
-        for (path, record) in self.records()? {
-            let Some(file) = self.manifest.get_mut(&join(&self.subpath, &path)) else { continue };
-            if wanted.contains_key(&path) {
+        if !self.exists()? {
+            return Ok(());
+        }
+        // Looking up bytes is much faster than comparing paths.
+        let provided: HashSet<&OsStr> = wanted.keys().map(|path| path.as_os_str()).collect();
+        self.manifest.update_files(&self.subpath, |path, file| {
+            if provided.contains(path.as_os_str()) {
                 file.depth = Some(file.depth.map_or(depth, |earlier| earlier.min(depth)));
-            } else if is_empty && file.depth.is_none_or(|provider| provider == depth) && !record.entry.is_directory() {
+            } else if is_empty && file.depth.is_none_or(|provider| provider == depth) && !file.entry().is_directory() {
                 file.is_kept = true;
             }
-        }
-        Ok(())
+        })
     }
 
     fn adopt(&mut self, path: &Path, entry: &Entry, source: &Path, is_written: bool) -> io::Result<()> {

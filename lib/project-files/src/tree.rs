@@ -1,8 +1,8 @@
 //! Reads a file tree that others may change meanwhile. No symlink is followed, and only regular files are read.
 
 use std::{
-    collections::BTreeSet,
-    ffi::OsStr,
+    collections::{BTreeSet, HashSet},
+    ffi::{OsStr, OsString},
     fs::{File, Permissions},
     io,
     os::unix::fs::PermissionsExt,
@@ -48,6 +48,12 @@ impl Tree {
 
     pub(crate) fn entry(&self, path: &Path) -> io::Result<Option<Entry>> {
         self.find(path)?.as_ref().map(read_entry).transpose()
+    }
+
+    /// The names in the directory. Empty if there is no directory at the path.
+    pub(crate) fn names(&self, path: &Path) -> io::Result<HashSet<OsString>> {
+        let Some(node) = self.find(path)?.filter(Node::is_dir) else { return Ok(HashSet::new()) };
+        Ok(fd::names(node.open(OFlag::O_DIRECTORY)?)?.collect::<nix::Result<_>>()?)
     }
 
     /// Those of the paths that exist.

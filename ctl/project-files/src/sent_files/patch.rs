@@ -2,6 +2,7 @@
 
 use std::{
     collections::HashMap,
+    ffi::OsStr,
     io::{self, BufWriter, Cursor},
     path::Path,
 };
@@ -10,7 +11,7 @@ use roster_archive::tar_split::{write_content, write_literal};
 use roster_model::spec::sent_files::ENTRY;
 use roster_project_files::{
     layer::Layer,
-    listing::{Listing, join},
+    listing::{Entry, Listing, join},
 };
 
 const COMPRESSION_LEVEL: i32 = 3;
@@ -20,6 +21,7 @@ pub(super) fn create(layer: &Layer, base: &Listing) -> io::Result<Option<Vec<u8>
     let files = base.iter().filter(|(_, entry)| entry.is_regular_file());
     let paths_by_content: HashMap<&str, &Path> =
         files.map(|(path, entry)| (entry.fingerprint.as_str(), path.as_path())).collect();
+    let (new_entries, old_entries) = (index_by_bytes(&layer.listing), index_by_bytes(base));
     let mut patch = BufWriter::new(zstd::Encoder::new(Vec::new(), COMPRESSION_LEVEL)?);
     // The patch describes the layer up to this offset.
     let mut described = 0;
@@ -31,10 +33,10 @@ pub(super) fn create(layer: &Layer, base: &Listing) -> io::Result<Option<Vec<u8>
         if member.size() == 0 {
             continue;
         }
-        let Some(entry) = layer.listing.get(path) else { continue };
+        let Some(entry) = new_entries.get(path.as_os_str()) else { continue };
         let Some(&other_path) = paths_by_content.get(entry.fingerprint.as_str()) else { continue };
         // The file's own path compresses best, because its header has that too.
-        let is_unchanged = base.get(path).is_some_and(|old| old.has_same_content(entry));
+        let is_unchanged = old_entries.get(path.as_os_str()).is_some_and(|old| old.has_same_content(entry));
         let base_path = if is_unchanged { path } else { other_path };
         let start = member.raw_file_position() as usize;
         write_literal(&mut patch, &layer.tar[described..start])?;
@@ -46,6 +48,11 @@ pub(super) fn create(layer: &Layer, base: &Listing) -> io::Result<Option<Vec<u8>
     }
     write_literal(&mut patch, &layer.tar[described..])?;
     patch.into_inner()?.finish().map(Some)
+}
+
+/// Looking up bytes is much faster than comparing paths.
+fn index_by_bytes(listing: &Listing) -> HashMap<&OsStr, &Entry> {
+    listing.iter().map(|(path, entry)| (path.as_os_str(), entry)).collect()
 }
 
 #[cfg(test)]

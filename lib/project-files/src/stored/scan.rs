@@ -1,7 +1,8 @@
 //! Finds what containers have written to a stored directory.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, HashMap},
+    ffi::OsString,
     io,
     path::{Path, PathBuf},
 };
@@ -46,11 +47,16 @@ impl StoredDirectory {
 
     /// The merged files that no longer exist.
     pub(crate) fn deleted(&self) -> io::Result<Listing> {
+        let mut by_parent: HashMap<OsString, Vec<(PathBuf, Entry)>> = HashMap::new();
+        for (path, record) in self.records()?.into_iter().filter(|(_, record)| !record.entry.is_directory()) {
+            // A source that is a file has no parent, and has records only while it exists.
+            let Some(parent) = path.parent() else { continue };
+            by_parent.entry(parent.into()).or_default().push((path, record.entry));
+        }
         let mut deleted = Listing::new();
-        for (path, record) in self.records()? {
-            if !record.entry.is_directory() && self.tree.find(&path)?.is_none() {
-                deleted.insert(path, record.entry);
-            }
+        for (parent, files) in by_parent {
+            let names = self.tree.names(parent.as_ref())?;
+            deleted.extend(files.into_iter().filter(|(path, _)| !names.contains(path.file_name().unwrap_or_default())));
         }
         Ok(deleted)
     }
