@@ -6,7 +6,7 @@ use std::{
     os::fd::AsRawFd,
     path::Path,
     ptr,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use nix::{
@@ -16,7 +16,7 @@ use nix::{
 use roster_util::testing::skip;
 
 use super::support::{FINAL, Trees, write_at};
-use crate::{Pass, SyncError, node::Node, stamp::Settler};
+use crate::{Pass, SyncError, fingerprint::fingerprint_with_min_age, node::Node, stamp::Settler};
 
 /// At least one page on all CPUs.
 const PAGE: usize = 64 << 10;
@@ -86,6 +86,31 @@ fn a_second_store_into_a_mapped_page_is_copied() {
 #[test]
 fn a_second_store_into_a_mapped_page_of_tmpfs_is_copied() {
     store_twice_through_mmap(&with_file(Trees::within(Path::new("/dev/shm"))));
+}
+
+#[test]
+fn a_remembered_fingerprint_opens_no_file_and_hides_no_store() {
+    let Some(trees) = trusted_trees() else { return };
+    let file = trees.source.join("file");
+    let mapping = Mapping::new(Some(&File::options().read(true).write(true).open(&file).unwrap()));
+    let deadline = Instant::now() + Duration::from_secs(10);
+    // There is no fingerprint in the clock tick of a change.
+    let fingerprint = || loop {
+        if let Some(fingerprint) = fingerprint_with_min_age(&trees.source, Duration::ZERO).unwrap() {
+            return fingerprint;
+        }
+        assert!(Instant::now() < deadline, "the file was never settled");
+    };
+    let mut earlier = fingerprint();
+    for byte in [1, 2] {
+        let inotify = Inotify::init(InitFlags::IN_NONBLOCK).unwrap();
+        inotify.add_watch(&file, AddWatchFlags::IN_OPEN).unwrap();
+        assert_eq!(fingerprint(), earlier);
+        assert!(inotify.read_events().is_err());
+        mapping.store(byte);
+        assert_ne!(fingerprint(), earlier);
+        earlier = fingerprint();
+    }
 }
 
 #[test]
