@@ -95,7 +95,13 @@ pub(crate) fn passes_volume_on(state: &ClusterState, service: &Service, task: &T
 }
 
 fn is_being_removed(service: &Service, task: &Task) -> bool {
-    service.removing || matches!(task.desired, Desired::Stop(StopReason::ScaledDown | StopReason::Removed))
+    match task.desired {
+        _ if service.removing => true,
+        Desired::Stop(StopReason::ScaledDown | StopReason::Removed) => true,
+        // When a global service becomes a replicated one, its tasks on Ready nodes are stopped with this reason.
+        Desired::Stop(StopReason::Moved) => matches!(task.slot, Slot::Node(_)) && service.replicas().is_some(),
+        _ => false,
+    }
 }
 
 fn writable_storage<'a>(state: &'a ClusterState, spec: &'a TaskSpec) -> impl Iterator<Item = Storage<'a>> {
