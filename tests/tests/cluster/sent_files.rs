@@ -117,6 +117,26 @@ fn sent_files_follow_updates_rollbacks_and_moves() {
 
 #[test]
 #[ignore = "needs root"]
+fn mounts_inside_read_only_sent_files_get_their_mount_points() {
+    let cluster = Cluster::start();
+    let volumes = "'./site:/site:ro', './web.conf:/site/etc/web.conf:ro', 'data:/site/var/data'";
+    let secret = "secrets: [{source: env, target: /site/.env}]";
+    let file = format!(
+        "name: shop\nx-send: true\nservices:\n  web: {{{SLEEPER}, {secret}, tmpfs: [/site/tmp], volumes: [{volumes}]}}\n\
+         volumes: {{data: {{}}}}\nsecrets: {{env: {{file: site/.env}}}}\n"
+    );
+    let project = Project::new(&file, "");
+    for page in ["first", "second"] {
+        project.write("site/index.html", page);
+        project.apply(&cluster, &[]);
+        let content = shell(&cluster, "cd /site; touch var/data/new tmp/new && cat index.html .env etc/web.conf");
+        assert_eq!(content, format!("{page}PASSWORD=secretlisten 80"));
+    }
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn changes_to_writable_sent_files_end_with_the_container() {
     let cluster = Cluster::start();
     let project = Project::new(&compose("'./site:/site', './web.conf:/etc/web.conf'"), "first");

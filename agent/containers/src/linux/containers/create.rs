@@ -242,6 +242,7 @@ impl Containers {
         };
         made().map_err(|error| failed("write the bundle".to_owned(), error))?;
         self.copy_sent_files(assignment, sent)?;
+        sent.create_mount_points(spec)?;
         let resources = spec.linux().as_ref().and_then(|linux| linux.resources().clone()).unwrap_or_default();
         let cgroup = self.hierarchies.create(&self.group(task), &resources, true).map_err(|error| {
             let what = format!("limiting {}", assignment.name());

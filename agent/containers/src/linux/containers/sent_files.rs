@@ -3,6 +3,7 @@
 //! Read-only mounts get a copy too, because the images have no modification times. With a constant time, a web server
 //! would report a changed file as unmodified.
 
+mod mount_points;
 mod outdated_copy;
 
 use std::{
@@ -62,6 +63,15 @@ impl SentFiles {
     /// Each mount point in the container, with the host path to mount there.
     pub(super) fn sources(&self) -> impl Iterator<Item = (PathBuf, PathBuf)> {
         self.0.iter().map(|mount| (mount.target.clone(), mount.copy.clone()))
+    }
+
+    /// Call this once all copies exist, because one may be mounted inside another.
+    pub(super) fn create_mount_points(&self, spec: &oci_spec::runtime::Spec) -> Result<(), RuntimeError> {
+        let mounts = spec.mounts().as_deref().unwrap_or_default();
+        self.0.iter().filter(|mount| mount.is_read_only).try_for_each(|SentMount { copy, target, .. }| {
+            mount_points::create_below(copy, target, mounts)
+                .map_err(|error| failed(format!("create the mount points in {}", target.display()), error))
+        })
     }
 }
 
