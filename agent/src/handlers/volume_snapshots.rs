@@ -13,16 +13,15 @@ use crate::session::Failure;
 
 pub(super) async fn inspect(runtime: &LinuxRuntime, place: wire::VolumePlace, answers: Answers) -> Result<(), Failure> {
     let (moves, (name, identity)) = (runtime.volume_moves(), identified_volume(place)?);
-    let content = blocking(move || {
-        let data = moves.source(&name, identity)?;
-        Ok::<_, Failure>(wire::VolumeContent {
-            bytes: roster_sync::disk_usage(&data)?,
-            fingerprint: roster_sync::fingerprint(&data)?,
-            last_snapshot: moves.last_snapshot(&name)?.0,
-        })
-    });
+    let find = move || Ok::<_, Failure>((moves.source(&name, identity)?, moves.last_snapshot(&name)?.0));
+    let (data, last_snapshot) = blocking(find).await?;
+    let measured = data.clone();
+    let (bytes, fingerprint) = tokio::try_join!(
+        blocking(move || roster_sync::disk_usage(&measured)),
+        blocking(move || roster_sync::fingerprint(&data)),
+    )?;
     // The leader may have gone.
-    _ = answers.send(output(Answer::Content(content.await?))).await;
+    _ = answers.send(output(Answer::Content(wire::VolumeContent { bytes, fingerprint, last_snapshot }))).await;
     Ok(())
 }
 
