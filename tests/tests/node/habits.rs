@@ -134,7 +134,7 @@ fn names_filters_templates_and_completion() {
     assert_eq!((removed.code, removed.stdout.as_str()), (1, "removed one from vm1\nremoved two from vm1\n"));
     assert!(removed.stderr.contains("no image absent") && removed.stderr.contains("is used by"), "{removed:?}");
 
-    cluster.ok(&["rm", "-f", "a"]);
+    cluster.ok(&["rm", "-f", "a", "a"]);
 
     // A service with a dot in its name is found by that name.
     cluster.apply(

@@ -83,6 +83,8 @@ pub(crate) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, E
     if args.volumes && !stacks.is_empty() {
         refuse_moving(&stacks, options).await?;
     }
+    let mut named = BTreeSet::new();
+    of_containers.retain(|(_, view)| named.insert(&view.id));
     let mut failures = Failures::default();
     let removals = of_containers.iter().map(|(_, view)| plain::remove(&transport, &view.id, args.force, args.volumes));
     let mut removals = stream::iter(removals).buffered(CONCURRENT_REMOVALS).zip(stream::iter(&of_containers));
