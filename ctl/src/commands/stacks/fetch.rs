@@ -173,8 +173,8 @@ fn conflict(files: BTreeSet<String>, on_conflict: OnConflict) -> Error {
              decide for each"
         }
         OnConflict::Overwrite | OnConflict::KeepLocal => {
-            "A directory, a symbolic link or a local database's `-wal`, `-shm` or `-journal` file is in the way: \
-             move that first"
+            "A directory, a symbolic link, a file in place of a directory above it, or a local database's `-wal`, `-shm` \
+             or `-journal` file is in the way: move that first"
         }
     };
     Error::Refused(clean(&format!(
