@@ -341,7 +341,7 @@ fn up_prints_the_output_of_a_named_one_shot_service() {
 #[ignore = "needs root"]
 fn a_second_run_gets_the_files_that_were_generated_after_the_first() {
     let cluster = Cluster::start();
-    let compose = "name: shop\nservices: {tool: {image: roster-hello, volumes: ['./site:/site:ro']}}";
+    let compose = "name: shop\nx-send: true\nservices: {tool: {image: roster-hello, volumes: ['./site:/site:ro']}}";
     let project = Project::new(&cluster, compose);
     for text in ["first", "second"] {
         project.write("site", text);
