@@ -1,7 +1,7 @@
 //! Opens many files of an unpacked layer, with few system calls for each.
 //!
-//! Only the store changes a layer's directory, so a name that has been checked cannot become a device or a symlink
-//! before it is opened. Trees that containers write need [`roster_archive::Node`] instead.
+//! Only the store changes a layer's directory, and it creates no devices, so a file is opened by its name. Trees that
+//! containers write need [`roster_archive::Node`] instead.
 
 use std::{
     fs::File,
@@ -50,7 +50,10 @@ impl<'r> LayerReader<'r> {
         if file_type(&stat) != SFlag::S_IFREG {
             return Ok(None);
         }
-        let file = open_beneath(parent, name.as_ref(), OFlag::O_RDONLY, ResolveFlag::RESOLVE_NO_XDEV)?.into();
+        // While a layer is unpacked, a later entry may replace the file with a named pipe.
+        let file =
+            open_beneath(parent, name.as_ref(), OFlag::O_RDONLY | OFlag::O_NONBLOCK, ResolveFlag::RESOLVE_NO_XDEV)?
+                .into();
         Ok(Some(LayerFile { file, stat }))
     }
 }

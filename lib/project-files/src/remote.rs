@@ -107,7 +107,7 @@ impl Remote<'_> {
         Ok(self.recorded_with_images(paths).await?.0)
     }
 
-    /// Like [`Self::records`], for at least one path.
+    /// The records of `paths`, which must not be empty, and the image that each service last merged.
     pub(crate) async fn recorded_with_images(
         &self,
         paths: &BTreeSet<PathBuf>,

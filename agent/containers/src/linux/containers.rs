@@ -187,7 +187,7 @@ impl Containers {
         let trash = Trash::open(vec![config.data_dir.join("trash"), config.run_dir.join("trash")])
             .map_err(failed("open the trash directories".to_owned()))?;
         let spare_copies = spare_copies::SpareCopies::open(config.data_dir.join("spare"), &trash)
-            .map_err(failed("remove the spare copies of sent files".to_owned()))?;
+            .map_err(failed("prepare the directory for spare copies of sent files".to_owned()))?;
         let files = Files::new(&config.run_dir);
         let volumes = Volumes::open(&config.data_dir, &config.run_dir, config.node.clone())
             .map_err(failed("remove leftover temporary volume mounts".to_owned()))?;

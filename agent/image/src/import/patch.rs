@@ -74,7 +74,8 @@ impl Import {
     }
 }
 
-/// Tells the unpacking thread that it may link the file, unless it has extended attributes. Returns the open file.
+/// Reports the file to the unpacking thread, if the archive has all of the file and the file has no extended
+/// attributes. Returns the open file.
 fn report_file(content: Content<'_>, report: &SyncSender<BaseFile>) -> io::Result<File> {
     let Content { path, source: LayerFile { file, stat }, offset, size } = content;
     if stat.st_size.cast_unsigned() == size && !Xattrs::Image.is_any_set(&file)? {

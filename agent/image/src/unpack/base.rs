@@ -54,7 +54,7 @@ impl Base {
             return Ok(false);
         }
         match linkat(&self.directory, path, parent, path.file_name().unwrap_or_default(), AtFlags::empty()) {
-            // The file has reached the file system's limit of hard links, or its path that of one system call.
+            // The file has reached the file system's limit of hard links, or its path is longer than `PATH_MAX`.
             Err(Errno::EMLINK | Errno::ENAMETOOLONG) => Ok(false),
             linked => Ok(linked.map(|()| true)?),
         }

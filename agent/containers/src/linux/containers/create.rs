@@ -241,8 +241,7 @@ impl Containers {
             foreign.map_or(Ok(()), |runtime| bundle.write_foreign(runtime))
         };
         made().map_err(|error| failed("write the bundle".to_owned(), error))?;
-        self.copy_sent_files(assignment, sent)?;
-        sent.create_mount_points(spec)?;
+        self.copy_sent_files(assignment, sent, spec)?;
         let resources = spec.linux().as_ref().and_then(|linux| linux.resources().clone()).unwrap_or_default();
         let cgroup = self.hierarchies.create(&self.group(task), &resources, true).map_err(|error| {
             let what = format!("limiting {}", assignment.name());

@@ -20,9 +20,11 @@ use nix::{
     sys::{stat::Mode, time::TimeSpec},
     time::{ClockId, clock_gettime},
 };
+use oci_spec::runtime::Spec;
 use roster_archive::{Copier, Node, Xattrs, read::Entry};
 use roster_model::{
     assignment::Assignment,
+    id::ServiceId,
     spec::{Mount, TaskSpec, sent_files::ENTRY},
 };
 use roster_shim::record;
@@ -64,47 +66,57 @@ impl SentFiles {
     pub(super) fn sources(&self) -> impl Iterator<Item = (PathBuf, PathBuf)> {
         self.0.iter().map(|mount| (mount.target.clone(), mount.copy.clone()))
     }
-
-    /// Call this once all copies exist, because one may be mounted inside another.
-    pub(super) fn create_mount_points(&self, spec: &oci_spec::runtime::Spec) -> Result<(), RuntimeError> {
-        let mounts = spec.mounts().as_deref().unwrap_or_default();
-        self.0.iter().filter(|mount| mount.is_read_only).try_for_each(|SentMount { copy, target, .. }| {
-            mount_points::create_below(copy, target, mounts)
-                .map_err(|error| failed(format!("create the mount points in {}", target.display()), error))
-        })
-    }
 }
 
 impl Containers {
     /// All copies get the current time. Call this once the container's directory and bundle exist.
-    pub(super) fn copy_sent_files(&self, assignment: &Assignment, sent: &SentFiles) -> Result<(), RuntimeError> {
-        // A container with a disk limit has its own file system, and a directory cannot be moved between two.
-        let has_own_disk = self.disks.of(&assignment.task).exists();
+    pub(super) fn copy_sent_files(
+        &self,
+        assignment: &Assignment,
+        sent: &SentFiles,
+        spec: &Spec,
+    ) -> Result<(), RuntimeError> {
         let mut reusable = Vec::new();
-        for SentMount { original, copy, target, is_read_only } in &sent.0 {
-            let is_reusable = *is_read_only && !has_own_disk && is_directory(original);
-            let provide = || {
-                let now = clock_gettime(ClockId::CLOCK_REALTIME)?;
-                if is_reusable && let Some(spare) = self.spare_copies.take(&assignment.service, target, copy)? {
-                    return outdated_copy::update(&spare, original, now);
-                }
-                let (parent, name) = copy.parent().zip(copy.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
-                copy_tree(original, File::open(parent)?, name, now)
-            };
-            provide().map_err(|error| failed(format!("copy the sent files for {}", target.display()), error))?;
-            reusable.extend(is_reusable.then(|| ReusableCopy {
-                service: assignment.service.clone(),
-                target: target.clone(),
-                original: original.clone(),
-                path: copy.clone(),
-                completed: SystemTime::now(),
-            }));
+        for mount in &sent.0 {
+            // A container with a disk limit has its own file system, and a directory cannot be moved between two.
+            let is_reusable =
+                mount.is_read_only && is_directory(&mount.original) && !self.disks.of(&assignment.task).exists();
+            self.provide_copy(&assignment.service, mount, is_reusable)
+                .map_err(|error| failed(format!("copy the sent files for {}", mount.target.display()), error))?;
+            reusable.extend(is_reusable.then_some(mount));
         }
-        if reusable.is_empty() {
+        // All copies must exist first, because the type of an inner one decides whether its mount point is a file.
+        for SentMount { copy, target, .. } in sent.0.iter().filter(|mount| mount.is_read_only) {
+            mount_points::create_below(copy, target, spec.mounts().as_deref().unwrap_or_default())
+                .map_err(|error| failed(format!("create the mount points in {}", target.display()), error))?;
+        }
+        self.record_reusable_copies(assignment, &reusable)
+            .map_err(|error| failed("record the copies of its sent files".to_owned(), error))
+    }
+
+    fn provide_copy(&self, service: &ServiceId, mount: &SentMount, is_reusable: bool) -> io::Result<()> {
+        let SentMount { original, copy, target, .. } = mount;
+        let now = clock_gettime(ClockId::CLOCK_REALTIME)?;
+        if is_reusable && let Some(spare) = self.spare_copies.take(service, target, copy)? {
+            return outdated_copy::update(&spare, original, now);
+        }
+        let (parent, name) = copy.parent().zip(copy.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+        copy_tree(original, File::open(parent)?, name, now)
+    }
+
+    fn record_reusable_copies(&self, assignment: &Assignment, mounts: &[&SentMount]) -> io::Result<()> {
+        if mounts.is_empty() {
             return Ok(());
         }
-        record::write(&self.bundle(&assignment.task).0, RECORD, &reusable)
-            .map_err(|error| failed("record the copies of its sent files".to_owned(), error))
+        let copies = mounts.iter().map(|mount| ReusableCopy {
+            service: assignment.service.clone(),
+            target: mount.target.clone(),
+            original: mount.original.clone(),
+            path: mount.copy.clone(),
+            completed: SystemTime::now(),
+            boot_id: self.spare_copies.boot_id.clone(),
+        });
+        record::write(&self.bundle(&assignment.task).0, RECORD, &Vec::from_iter(copies))
     }
 }
 

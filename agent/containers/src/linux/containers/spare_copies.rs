@@ -1,7 +1,7 @@
 //! Keeps a removed container's read-only sent files for a few seconds. Its replacement then updates that copy, which is
-//! much faster than creating thousands of files, and nothing has to be deleted.
+//! much faster than creating thousands of files.
 //!
-//! Copies are not synced to disk. So their records are in the bundle and in memory, and a reboot leaves none.
+//! A copy is not synced to disk, so it is never reused after a reboot.
 
 use std::{
     fs, io,
@@ -36,13 +36,17 @@ pub(super) struct ReusableCopy {
     /// The directory in the image's layer, which may have been deleted since.
     pub(super) original: PathBuf,
     pub(super) path: PathBuf,
-    /// A file that has changed after this time is no longer a copy. A privileged container can write to any mount.
+    /// When the copy was finished. An entry with a later ctime was changed by a privileged container, which can write to
+    /// any mount, and is copied again.
     pub(super) completed: SystemTime,
+    /// The boot in which the copy was made. A bundle outlasts a reboot if the run directory is on a disk.
+    pub(super) boot_id: String,
 }
 
 #[derive(Debug)]
 pub(super) struct SpareCopies {
     directory: PathBuf,
+    pub(super) boot_id: String,
     next_name: AtomicU64,
     copies: Mutex<Vec<ReusableCopy>>,
 }
@@ -54,7 +58,8 @@ impl SpareCopies {
         for entry in fs::read_dir(&directory)? {
             trash.take(&entry?.path())?;
         }
-        Ok(Self { directory, next_name: AtomicU64::new(0), copies: Mutex::default() })
+        let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+        Ok(Self { directory, boot_id, next_name: AtomicU64::new(0), copies: Mutex::default() })
     }
 
     /// Moves the copy here, and returns its new path.
@@ -89,7 +94,8 @@ impl SpareCopies {
 }
 
 impl Containers {
-    /// Makes spare copies of the sent files of a container that is being removed. After a failure, they are deleted.
+    /// Makes spare copies of the sent files of a container that is being removed. A copy that cannot be moved
+    /// is deleted with the container.
     pub(super) fn set_sent_files_aside(self: &Arc<Self>, task: &TaskId) {
         if let Err(error) = self.add_spare_copies(task) {
             tracing::debug!(%task, "its replacement cannot reuse its sent files: {error}");
@@ -98,7 +104,7 @@ impl Containers {
 
     fn add_spare_copies(self: &Arc<Self>, task: &TaskId) -> io::Result<()> {
         let Some(copies) = record::read::<Vec<ReusableCopy>>(&self.bundle(task).file(RECORD))? else { return Ok(()) };
-        for copy in copies {
+        for copy in copies.into_iter().filter(|copy| copy.boot_id == self.spare_copies.boot_id) {
             tokio::spawn(Arc::clone(self).expire_spare_copy(self.spare_copies.add(copy)?));
         }
         Ok(())

@@ -95,8 +95,8 @@ fn has_no_replicas(spec: &ServiceSpec) -> bool {
     spec.mode == NO_REPLICAS && spec.autoscale.is_none()
 }
 
-/// Whether `run` may update the service. It may not if a user has scaled the service to 0, because a later scale-up
-/// would then start the checkout's version.
+/// Whether `run` may update the service. It may not if an apply has deployed the service with replicas, and a user has
+/// scaled it to 0, because a later scale-up would then start the checkout's version.
 fn is_only_for_runs(deployed: &ServiceSpec, file: &ServiceSpec) -> bool {
     has_no_replicas(deployed) && (has_no_replicas(file) || deployed.labels.contains_key(DEPLOYED_BY_RUN_LABEL))
 }

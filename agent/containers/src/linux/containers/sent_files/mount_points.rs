@@ -11,12 +11,12 @@ use std::{
 
 use oci_spec::runtime::Mount;
 
-/// `copy` will be mounted at `target`. No process uses it yet. `mounts` are all of the container's.
+/// `copy` will be mounted at `target`. No process uses it yet. `mounts` are all of the container's, in order.
 pub(super) fn create_below(copy: &Path, target: &Path, mounts: &[Mount]) -> io::Result<()> {
-    for mount in mounts {
+    // The copy hides the mounts that precede it, such as `/etc/hosts` for a copy at `/etc`.
+    for mount in mounts.iter().skip_while(|mount| mount.destination() != target) {
         let Ok(inner) = mount.destination().strip_prefix(target) else { continue };
-        let is_file =
-            mount.source().as_ref().is_some_and(|source| source.is_absolute() && source.exists() && !source.is_dir());
+        let is_file = mount.source().as_ref().is_some_and(|source| source.is_absolute() && !source.is_dir());
         create(copy, inner, is_file)?;
     }
     Ok(())

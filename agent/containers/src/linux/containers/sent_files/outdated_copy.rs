@@ -14,7 +14,7 @@ use std::{
 };
 
 use nix::sys::{
-    stat::{UtimensatFlags, utimensat},
+    stat::{FileStat, UtimensatFlags, utimensat},
     time::TimeSpec,
 };
 use roster_archive::{fd, remove::remove};
@@ -35,7 +35,7 @@ struct Update {
 }
 
 impl Update {
-    /// `old` and `new` are the directory's paths in the two layers. The depth of a layer is limited.
+    /// `old` and `new` are the directory's paths in the two layers. The recursion ends at a layer's maximum depth.
     fn update_directory(&self, copy: &File, old: &Path, new: &Path) -> io::Result<()> {
         let (old_entries, mut missing) = (list_if_directory(old)?, list(new)?);
         for name in fd::names(copy)?.collect::<nix::Result<Vec<_>>>()? {
@@ -59,7 +59,7 @@ impl Update {
         copy.set_times(FileTimes::new().set_accessed(time).set_modified(time))
     }
 
-    /// Makes the entry `name` of the directory `copy` equal to `entry`, if it can stay. Returns whether it can.
+    /// Makes the entry `name` of the directory `copy` equal to `entry`. Returns false if it must be copied again.
     fn reuse(
         &self,
         copy: &File,
@@ -68,13 +68,14 @@ impl Update {
         old_entry: Option<&DirEntry>,
         entry: &DirEntry,
     ) -> io::Result<bool> {
-        let Some(stat) = fd::stat_at(copy, name)? else { return Ok(false) };
+        // A directory counts too, because renaming it leaves the ctimes of its files as they are.
+        let is_untouched = |stat: &FileStat| TimeSpec::new(stat.st_ctime, stat.st_ctime_nsec) <= self.completed;
+        let Some(stat) = fd::stat_at(copy, name)?.filter(is_untouched) else { return Ok(false) };
         if entry.file_type()?.is_dir() && fd::is_dir(&stat) {
             self.update_directory(&fd::open_dir_at(copy, name)?, &old.join(name), &entry.path())?;
             return Ok(true);
         }
-        let is_unchanged = old_entry.is_some_and(|old_entry| old_entry.ino() == entry.ino())
-            && TimeSpec::new(stat.st_ctime, stat.st_ctime_nsec) <= self.completed;
+        let is_unchanged = old_entry.is_some_and(|old_entry| old_entry.ino() == entry.ino());
         if is_unchanged {
             utimensat(copy, name, &self.time, &self.time, UtimensatFlags::NoFollowSymlink)?;
         }
@@ -126,6 +127,7 @@ mod tests {
         for name in ["same", "a/same", "a/edited", "removed/file", "to-directory", "to-file/file"] {
             write(&old.join(name), "old");
         }
+        write(&old.join("removed/same"), "another file of that name");
         for name in ["a/edited", "added/file", "to-directory/file", "to-file", "was-link/same"] {
             write(&new.join(name), "new");
         }
@@ -137,7 +139,17 @@ mod tests {
         fs::set_permissions(new.join("a"), Permissions::from_mode(0o750)).unwrap();
         copy_tree(&old, File::open(&top).unwrap(), "copy".as_ref(), TimeSpec::new(1_000, 0)).unwrap();
         let (service, path) = ("shop/web".parse().unwrap(), top.path().join("copy"));
-        (top, ReusableCopy { service, target: "/app".into(), original: old, path, completed: SystemTime::now() })
+        (
+            top,
+            ReusableCopy {
+                service,
+                target: "/app".into(),
+                original: old,
+                path,
+                completed: SystemTime::now(),
+                boot_id: String::new(),
+            },
+        )
     }
 
     /// Returns the inode number of each of the copy's files.
@@ -164,12 +176,15 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_a_container_has_changed_is_copied_again() {
-        let (top, mut copy) = layers_and_copy();
+    fn what_a_container_has_changed_or_renamed_is_copied_again() {
+        let (top, copy) = layers_and_copy();
         // The kernel's timestamps may be one clock tick behind.
-        copy.completed -= Duration::from_secs(1);
-        write(&copy.path.join("same"), "own");
-        fs::remove_file(copy.path.join("a/same")).unwrap();
+        while fs::metadata(copy.path.join("same")).unwrap().modified().unwrap() <= copy.completed {
+            assert!(copy.completed.elapsed().unwrap() < Duration::from_secs(10), "the clock does not advance");
+            write(&copy.path.join("same"), "own");
+        }
+        fs::remove_dir_all(copy.path.join("a")).unwrap();
+        fs::rename(copy.path.join("removed"), copy.path.join("a")).unwrap();
         update_and_compare(&top, &copy);
     }
 
