@@ -7,7 +7,7 @@
 purge_data() {
     purged=$1/var/lib/roster purge_status=0
     # The same names as DATA in agent/src/clean.rs.
-    for entry in images builds containers plain disks kept logs history base trash ledger identity sources; do
+    for entry in images builds containers plain disks kept spare logs history base trash ledger identity sources; do
         delete_unless_mounted "$purged/agent/$entry" || purge_status=1
     done
     delete_unless_mounted "$purged/controller" || purge_status=1
