@@ -132,6 +132,7 @@ fn mounts_inside_read_only_sent_files_get_their_mount_points() {
         let content = shell(&cluster, "cd /site; touch var/data/new tmp/new && cat index.html .env etc/web.conf");
         assert_eq!(content, format!("{page}PASSWORD=secretlisten 80"));
     }
+    cluster.ok(&["rm", "--volumes", "shop"]);
     cluster.down();
 }
 
