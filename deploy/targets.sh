@@ -7,8 +7,6 @@ declare -A TRIPLES=(
     [macos-amd64]=x86_64-apple-darwin
     [macos-arm64]=aarch64-apple-darwin
 )
-# conda-forge has the standard library of all targets in this version.
-CONDA_RUST=1.94.0
 ZIG_PACKAGES=(cargo-zigbuild==0.24.1 ziglang==0.17.1)
 # The oldest macOS that rctl runs on. zig's own default is much newer.
 MACOS_FLOOR=12.0
@@ -52,21 +50,10 @@ use_zig() {
     export MACOSX_DEPLOYMENT_TARGET=$MACOS_FLOOR
 }
 
-# A Rust from conda-forge leaves the user's own toolchain unchanged, and works where that is not from rustup.
 use_standard_library() {
-    local directory=$PWD/target/tools/rust packages=("${TRIPLES[@]/#/rust-std-}")
     [ ! -d "$(rustc --print target-libdir --target "$triple")" ] || return 0
-    if command -v micromamba > /dev/null; then
-        if [ ! -d "$directory/lib/rustlib/$triple" ]; then
-            echo "Installing Rust $CONDA_RUST from conda-forge into target/tools"
-            micromamba create -q -y -p "$directory" -c conda-forge "rust=$CONDA_RUST" "${packages[@]/%/=$CONDA_RUST}" \
-                > /dev/null || die "micromamba cannot install Rust $CONDA_RUST"
-        fi
-        PATH=$directory/bin:$PATH
-    else
-        cargo=rustup cargo_as_caller target add "$triple" \
-            || die "Rust's standard library for $triple is missing: install rustup or micromamba"
-    fi
+    cargo=rustup cargo_as_caller target add "$triple" \
+        || die "Rust's standard library for $triple is missing: install it, or use a Rust from rustup"
 }
 
 # needed_macos FILE: prints the oldest macOS that a 64-bit Mach-O program declares, and fails for other files.
