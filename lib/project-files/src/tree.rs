@@ -51,7 +51,7 @@ impl Tree {
     }
 
     /// The names in the directory. Empty if there is no directory at the path.
-    pub(crate) fn names(&self, path: &Path) -> io::Result<HashSet<OsString>> {
+    pub fn names(&self, path: &Path) -> io::Result<HashSet<OsString>> {
         let Some(node) = self.find(path)?.filter(Node::is_dir) else { return Ok(HashSet::new()) };
         Ok(fd::names(node.open(OFlag::O_DIRECTORY)?)?.collect::<nix::Result<_>>()?)
     }
