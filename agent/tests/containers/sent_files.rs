@@ -25,9 +25,15 @@ fn layer(host: &Host, page: &str) -> PathBuf {
     layer
 }
 
-/// Runs a container and removes it. Returns its output, and its copy of `same` with that copy's time. While the file is
-/// open, no other gets its inode number.
 async fn run(host: &Host, name: &str, layer: &Path, read_only: bool) -> (String, File, (i64, i64)) {
+    let result = run_without_removal(host, name, layer, read_only).await;
+    host.containers.remove(&task(name)).await.unwrap();
+    result
+}
+
+/// Returns the container's output, and its copy of `same` with that copy's time. While the file is open, no other gets
+/// its inode number.
+async fn run_without_removal(host: &Host, name: &str, layer: &Path, read_only: bool) -> (String, File, (i64, i64)) {
     let mounts = vec![Mount::Sent { image: "files".to_owned(), target: "/site".into(), read_only }];
     let spec = TaskSpec { mounts, ..sh("cat /site/page /site/same /site/page") };
     let image = RootImage { config: &host.image, layers: &host.layers, sent_layers: &[layer.to_owned()] };
@@ -35,7 +41,6 @@ async fn run(host: &Host, name: &str, layer: &Path, read_only: bool) -> (String,
     assert_eq!(host.ended(name).await.how, Exit::Code(0));
     let same = File::open(host.config.data_dir.join("containers").join(name).join("sent-0/same")).unwrap();
     let (metadata, output) = (same.metadata().unwrap(), host.log(name).await);
-    host.containers.remove(&task(name)).await.unwrap();
     (output, same, (metadata.mtime(), metadata.mtime_nsec()))
 }
 
@@ -47,7 +52,8 @@ fn inode(file: &File) -> u64 {
 #[ignore = "needs root"]
 async fn a_replacement_updates_the_read_only_copy_of_its_predecessor() {
     let host = Host::new();
-    let (old, new) = (layer(&host, "old"), layer(&host, "new"));
+    let old = layer(&host, "old");
+    let new = layer(&host, "new");
     let (_, first, mut earlier_time) = run(&host, "first", &old, true).await;
     for (name, layer, expected) in [("update", &new, "new and new\n"), ("rollback", &old, "old and old\n")] {
         let (output, same, time) = run(&host, name, layer, true).await;
@@ -76,4 +82,20 @@ async fn no_copy_is_reused_if_it_was_writable_or_the_agent_has_restarted() {
     let (output, after_restart, _) = run(&host, "later", &layer, true).await;
     assert_eq!(output, "old and old\n");
     assert_ne!(inode(&after_restart), inode(&read_only));
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn no_copy_from_an_earlier_boot_is_reused() {
+    let host = Host::new();
+    let layer = layer(&host, "old");
+    let (_, before, _) = run_without_removal(&host, "before", &layer, true).await;
+    let path = host.config.run_dir.join("tasks/before/sent-files.json");
+    let record = fs::read_to_string(&path).unwrap();
+    let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
+    assert!(record.contains(boot_id.trim()), "{record}");
+    fs::write(&path, record.replace(boot_id.trim(), "earlier")).unwrap();
+    host.containers.remove(&task("before")).await.unwrap();
+    let (_, after, _) = run(&host, "after", &layer, true).await;
+    assert_ne!(inode(&after), inode(&before));
 }
