@@ -280,7 +280,9 @@ pub(super) fn reassemble<C: Read>(
     out: &mut impl Write,
     reader: impl Fn(Content<'_>) -> io::Result<C>,
 ) -> io::Result<()> {
-    let (mut layer, mut offset, mut buffer) = (LayerReader::new(layer), 0, vec![0; STEP]);
+    let mut layer = LayerReader::new(layer);
+    let mut offset = 0;
+    let mut buffer = vec![0; STEP];
     read(recipe, &mut |part| match part {
         Part::Literal(bytes) => {
             offset += bytes.len() as u64;

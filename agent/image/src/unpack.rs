@@ -74,7 +74,7 @@ pub(super) fn unpack(
     let failed = |error| ImageError::reading(place, error);
     let (packing, input) = CompressionFormat::of(input).map_err(failed)?;
     // The offsets of a base's files are those in the input, and would be wrong after decompression.
-    let base = destination.base.filter(|_| packing == CompressionFormat::Plain);
+    let base = if packing == CompressionFormat::Plain { destination.base } else { None };
     let destination = Destination { directory: target, base };
     let extract = |plain: &mut dyn Read| {
         let plain = Guarded::new(plain, limits.keeps_reserve.then_some(target));

@@ -129,7 +129,8 @@ impl Files {
         let size = self.files.iter().map(|(_, metadata)| size(metadata)).sum::<u64>();
         // Each file has a header, and less than a header's size of padding.
         let capacity = size + 2 * HEADER_SIZE * self.files.len() as u64;
-        let (mut tar, mut entries) = (Builder::new(Vec::with_capacity(capacity as usize)), Vec::new());
+        let mut tar = Builder::new(Vec::with_capacity(capacity as usize));
+        let mut entries = Vec::new();
         for (name, metadata) in &self.files {
             let path = join(&self.source, name);
             let entry = append(&mut tar, &path, name, metadata, checkout_owner).map_err(unreadable(&path))?;

@@ -47,7 +47,7 @@ pub struct Revert<'a> {
 impl<'a> Revert<'a> {
     /// The copy to revert to. `name` is that of a copy, or of a volume.
     ///
-    /// Of a volume's complete copies, those that were not lost with their nodes are preferred, and then the newest.
+    /// A complete copy that was not lost with its node is preferred. Among such copies, the newest is chosen.
     /// While the volume has its data, its default copy comes last among those: it is updated automatically, and may
     /// already contain the mistake that the user wants to undo.
     pub fn select(state: &'a ClusterState, name: &VolumeName) -> Option<&'a VolumeCopy> {

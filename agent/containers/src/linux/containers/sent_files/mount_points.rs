@@ -24,7 +24,8 @@ pub(super) fn create_below(copy: &Path, target: &Path, mounts: &[Mount]) -> io::
 
 /// Leaves a path through a symlink or a file to the runtime, which resolves it in the container or reports it.
 fn create(copy: &Path, inner: &Path, is_file: bool) -> io::Result<()> {
-    let (mut path, mut components) = (copy.to_owned(), inner.components().peekable());
+    let mut path = copy.to_owned();
+    let mut components = inner.components().peekable();
     while let Some(Component::Normal(name)) = components.next()
         && super::is_directory(&path)
     {
@@ -49,7 +50,8 @@ mod tests {
 
     #[test]
     fn no_mount_point_is_created_outside_the_copy() {
-        let (copy, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let copy = tempfile::tempdir().unwrap();
+        let outside = tempfile::tempdir().unwrap();
         symlink(outside.path(), copy.path().join("link")).unwrap();
         symlink(outside.path().join("file"), copy.path().join("dangling")).unwrap();
         let escape = Path::new("..").join(outside.path().file_name().unwrap()).join("new");

@@ -37,7 +37,8 @@ struct Update {
 impl Update {
     /// `old` and `new` are the directory's paths in the two layers. The recursion ends at a layer's maximum depth.
     fn update_directory(&self, copy: &File, old: &Path, new: &Path) -> io::Result<()> {
-        let (old_entries, mut missing) = (list_if_directory(old)?, list(new)?);
+        let old_entries = list_if_directory(old)?;
+        let mut missing = list(new)?;
         for name in fd::names(copy)?.collect::<nix::Result<Vec<_>>>()? {
             let is_reused = match missing.get(&name) {
                 Some(entry) => self.reuse(copy, &name, old, old_entries.get(&name), entry)?,
@@ -138,7 +139,8 @@ mod tests {
         symlink("/nowhere", new.join("link")).unwrap();
         fs::set_permissions(new.join("a"), Permissions::from_mode(0o750)).unwrap();
         copy_tree(&old, File::open(&top).unwrap(), "copy".as_ref(), TimeSpec::new(1_000, 0)).unwrap();
-        let (service, path) = ("shop/web".parse().unwrap(), top.path().join("copy"));
+        let service = "shop/web".parse().unwrap();
+        let path = top.path().join("copy");
         (
             top,
             ReusableCopy {
