@@ -104,10 +104,10 @@ fn describe_removal(name: &String, left: &[VolumeView], force: bool, abandoned: 
     }
     match left.iter().find(|volume| volume.name.as_str() == name && volume.copy.is_none()) {
         // A volume that is in use still exists, without its lost data.
-        Some(volume) if force && volume.created.0 != 0 => {
+        Some(volume) if force && volume.is_recorded() => {
             format!("abandoned the data of {name}: its services start with an empty volume\n")
         }
-        Some(volume) if volume.created.0 == 0 && !volume.here.is_empty() => format!(
+        Some(volume) if !volume.is_recorded() && !volume.here.is_empty() => format!(
             "removed {name}, but data of that name that the cluster has no record of stays on {}: `rctl volume rm {name}` \
              deletes it\n",
             Vec::from_iter(volume.here.iter().map(|here| here.node.as_str())).join(", ")

@@ -66,7 +66,7 @@ impl From<&VolumeView> for VolumeDocument {
             unknown_on: view.unknown().map(|here| here.node.to_string()).collect(),
             mountpoints: view.here.iter().map(|here| (here.node.to_string(), here.path.clone())).collect_map(),
             size: view.here.iter().filter_map(|here| Some((here.node.to_string(), here.bytes?))).collect_map(),
-            created: (view.created.0 != 0).then(|| view.created.to_string()),
+            created: view.is_recorded().then(|| view.created.to_string()),
             creator: view.creator.clone(),
             as_sent: view.is_as_sent,
             moving_to: view.moving_to.as_ref().map(ToString::to_string),

@@ -749,11 +749,17 @@ impl CopyRole {
 }
 
 impl VolumeView {
+    /// Whether the cluster records it as a named volume. Anonymous volumes, copies, and volumes that only a node
+    /// reports have no time of creation.
+    pub fn is_recorded(&self) -> bool {
+        self.created.0 != 0
+    }
+
     /// Whether a prune deletes it: an unused anonymous volume, or with `all` an unused named one. A volume that the
     /// cluster has no record of stays, because after a restore it may be the only copy of a database.
     pub fn is_prunable(&self, all: bool) -> bool {
         self.services.is_empty()
-            && (self.name.is_of_replica() || all && self.created.0 != 0)
+            && (self.name.is_of_replica() || all && self.is_recorded())
             && !self.may_have_project_data()
     }
 

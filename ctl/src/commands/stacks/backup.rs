@@ -146,7 +146,7 @@ async fn warn_of_container_volumes(
     let is_saved = |name: &VolumeName| items.iter().any(|item| item.location == Location::Volume(name.clone()));
     let mut volumes = volume_list::listed(client, Vec::new(), false).await?;
     volumes.retain(|volume| {
-        let has_no_owner = volume.created.0 != 0 && volume.stack.is_none() && volume.creator.is_none();
+        let has_no_owner = volume.is_recorded() && volume.stack.is_none() && volume.creator.is_none();
         has_no_owner && !volume.nodes.is_empty() && !is_saved(&volume.name)
     });
     if !volumes.is_empty() {

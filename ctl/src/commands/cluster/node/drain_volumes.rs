@@ -113,7 +113,7 @@ fn must_leave(volume: &VolumeView, nodes: &BTreeSet<String>, services: &[Service
     let is_global = |id: &_| services.iter().any(|view| view.id == *id && view.spec.mode == Mode::Global);
     // The data of a global service belongs to its node.
     let is_per_node = !volume.services.is_empty() && volume.services.iter().all(is_global);
-    let is_stored = volume.created.0 != 0 && volume.spec.file_system.is_none()
+    let is_stored = volume.is_recorded() && volume.spec.file_system.is_none()
         || volume.name.is_of_replica() && !volume.services.is_empty();
     is_stored && !is_per_node && is_on(volume, nodes)
 }

@@ -72,7 +72,7 @@ impl Survey {
             with_checkout: BTreeSet::new(),
         };
         this.mounts.specs.extend(this.deployed.iter().map(|view| (view.id.name.clone(), view.spec.clone())));
-        for VolumeView { name, spec, .. } in this.volumes.iter().filter(|view| view.created.0 != 0) {
+        for VolumeView { name, spec, .. } in this.volumes.iter().filter(|view| view.is_recorded()) {
             this.mounts.existing.insert(name.clone());
             this.mounts.stored.extend(spec.project_source().map(|source| (name.clone(), source.to_owned())));
         }
