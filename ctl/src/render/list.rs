@@ -60,9 +60,7 @@ pub fn cause(cause: &Cause, now: Timestamp) -> String {
             "node {node} does not respond, which is expected: it is under maintenance for another {}",
             HumanDuration(until.since(now))
         ),
-        Cause::GaveUp { attempts, last } => {
-            format!("gave up after {attempts} restarts: {}", self::cause(last, now))
-        }
+        Cause::GaveUp { attempts, last } => roster_model::cause::gave_up(*attempts, &self::cause(last, now)),
         other => other.to_string(),
     }
 }

@@ -437,11 +437,14 @@ impl fmt::Display for Cause {
                 write!(f, "its node lost contact with the leader, and an x-singleton must stop in that case")
             }
             Cause::Unattended => write!(f, "no client attached in time, so its program never started"),
-            Cause::GaveUp { attempts, last } => {
-                write!(f, "gave up after {attempts} restarts: {last}")
-            }
+            Cause::GaveUp { attempts, last } => f.write_str(&gave_up(*attempts, &last.to_string())),
         }
     }
+}
+
+/// The text of [`Cause::GaveUp`]. `last` describes the last failure.
+pub fn gave_up(restarts: u32, last: &str) -> String {
+    format!("gave up after {restarts} restart{}: {last}", if restarts == 1 { "" } else { "s" })
 }
 
 /// Formats [`Cause::NodeDown`]. `when` is `since TIME` or `for DURATION`. The remedy depends on the cluster's copies, and
