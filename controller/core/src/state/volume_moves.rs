@@ -144,14 +144,17 @@ impl ClusterState {
     pub fn owner_of(&self, name: &VolumeName) -> Result<(&NodeId, Version), CommandError> {
         if name.is_of_replica() {
             let owner = self.anonymous_volume(name).and_then(|volume| Some((volume.node?, volume.record.epoch)));
-            let reason = "an anonymous volume moves only with a replica of a replicated service, and only if all daemons have \
-                       release 0.4.0 or later; export and import its files";
+            let reason = "an anonymous volume moves only with a replica of a replicated service; use \
+                          `rctl volume export` and `rctl volume import` with another name";
             return owner.ok_or_else(|| CommandError::CannotMove { volume: name.clone(), why: reason.to_owned() });
         }
         let volume = self.volumes.get(name).ok_or_else(|| CommandError::NoSuchVolume(name.clone()))?;
         let reason = match (volume.nodes.keys().next(), volume.epoch) {
             _ if volume.removing => return Err(CommandError::VolumeBeingRemoved(name.clone())),
-            _ if volume.spec.file_system.is_some() => "it has `driver_opts`, so Roster does not store its files",
+            _ if volume.spec.file_system.is_some() => {
+                "it has `driver_opts`, so Roster does not store its files; copy them at their source, and change the \
+                 options in the Compose file"
+            }
             _ if !volume.per_node.is_empty() || volume.nodes.len() > 1 => {
                 "several nodes may have separate data under its name, as for a global service; use \
                  `rctl volume export --node` and `rctl volume import` with another name"
