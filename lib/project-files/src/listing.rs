@@ -17,6 +17,7 @@ const SYMLINK: &str = "symlink ";
 /// The fingerprint of a socket, named pipe or device, which no project has.
 const SPECIAL: &str = "special";
 /// The fingerprint of a regular file or symlink that was only listed, because it may be large.
+#[cfg(target_os = "linux")]
 const UNREAD: &str = "unread";
 /// The fingerprint that stands for the deletion of a file.
 pub(crate) const DELETED: &str = "deleted";
@@ -63,6 +64,7 @@ impl Entry {
         Self { fingerprint: SPECIAL.to_owned(), mode: 0 }
     }
 
+    #[cfg(target_os = "linux")]
     pub(crate) fn unread(mode: u32) -> Self {
         Self { fingerprint: UNREAD.to_owned(), mode }
     }
