@@ -181,7 +181,7 @@ Examples:
 The file contains the cluster's CA key and the key to all secrets: protect it like a password.
 
 It includes services, networks, secrets, configs, users and history, but not images or volume data: back those up with \
-`rctl image save` and `rctl volume export`.
+`rctl image save` and `rctl backup`.
 
 Examples:
   rctl cluster backup roster.backup
