@@ -39,7 +39,8 @@ impl<'a> DataDirectories<'a> {
     /// `server` has the image that describes the program. That is another service for a one-off or a plain container.
     fn new(state: &'a ClusterState, service: &'a Service, server: &Service) -> Self {
         let definition = |name: &VolumeName| Some(&state.volumes.get(name)?.spec);
-        let (spec, image) = (service.task_spec(), service.image_declarations().or(server.image_declarations()));
+        let spec = service.task_spec();
+        let image = service.image_declarations().or(server.image_declarations());
         match spec.declared_data_directories(image, definition) {
             Some(directories) => Self { directories, are_declared: true },
             None => Self { directories: spec.mounted_directories(definition), are_declared: false },
@@ -57,8 +58,12 @@ impl<'a> DataDirectories<'a> {
     }
 
     fn shared_with(&self, other: &DataDirectories<'a>) -> Option<Storage<'a>> {
-        let find = |own: &Self, other: &Self| own.find_shared(|own| other.directories.iter().any(|it| it.is_same(own)));
-        find(self, other).or_else(|| find(other, self))
+        self.find_shared(|directory| other.contains(directory))
+            .or_else(|| other.find_shared(|directory| self.contains(directory)))
+    }
+
+    fn contains(&self, directory: &DataDirectory<'a>) -> bool {
+        self.directories.iter().any(|own| own.is_same(directory))
     }
 }
 
@@ -85,8 +90,8 @@ impl ClusterState {
         let services =
             || self.services.values().filter(|service| service.id.stack == stack.name && service.is_applied());
         let is_in_file = |service: &Service| stack.services.contains_key(&service.id.name);
-        let absent = services().filter(|it| !is_in_file(it) && !stack.disabled_services.contains(&it.id.name));
-        for absent in absent.filter(|absent| self.will_run(absent)) {
+        let is_absent = |service: &Service| !is_in_file(service) && !stack.disabled_services.contains(&service.id.name);
+        for absent in services().filter(|service| is_absent(service) && self.will_run(service)) {
             for service in services().filter(|service| is_in_file(service) && self.will_run(service)) {
                 let earlier = before.services.get(&service.id).filter(|earlier| !earlier.removing);
                 if let Some(storage) = self.common_storage(service, absent)
@@ -105,8 +110,8 @@ impl ClusterState {
             DiffItem::Add(_, service) | DiffItem::Update { new: (_, service), .. } => Some(service),
             DiffItem::Remove(..) => None,
         });
-        let writers = self.writers_among(changed);
-        if writers.is_empty() {
+        let changed_writers = self.writers_among(changed);
+        if changed_writers.is_empty() {
             return Ok(());
         }
         let all_writers = self.writers_among(self.services.values());
@@ -116,26 +121,35 @@ impl ClusterState {
                 self.refuse_replicas_on_one_directory(before, database)?;
             }
             // Only pairs in which the command has changed at least one service are checked.
-            for other in if has_changed { &all_writers } else { &writers } {
-                if let Some(storage) = self.common_data_directory(database, other)
-                    && !self.have_shared_storage(before, [database, other])
-                {
-                    // The error names the service that was running before as the first server.
-                    let is_running =
-                        |service: &Service| before.services.get(&service.id).is_some_and(|it| before.will_run(it));
-                    let [first, second] = if is_running(other) { [other, database] } else { [database, other] };
-                    return Err(second_server(first, second, storage));
-                }
+            let others = if has_changed { &all_writers } else { &changed_writers };
+            for other in others {
+                self.refuse_pair_on_one_directory(before, database, other)?;
             }
         }
         Ok(())
     }
 
+    fn refuse_pair_on_one_directory(
+        &self,
+        before: &Self,
+        database: &Service,
+        other: &Service,
+    ) -> Result<(), CommandError> {
+        let Some(storage) = self.common_data_directory(database, other) else { return Ok(()) };
+        if self.was_storage_already_shared(before, database, other) {
+            return Ok(());
+        }
+        // The error names the service that was running before as the first server.
+        let was_other_running = before.services.get(&other.id).is_some_and(|earlier| before.will_run(earlier));
+        let (first, second) = if was_other_running { (other, database) } else { (database, other) };
+        Err(second_server_error(first, second, storage))
+    }
+
     /// Those of the services that will run, and can write to a mount.
     fn writers_among<'a>(&self, services: impl Iterator<Item = &'a Arc<Service>>) -> Vec<&'a Service> {
-        let writes =
+        let is_writer =
             |service: &&Service| service.task_spec().storage_mounts().next().is_some() && self.will_run(service);
-        services.map(Arc::as_ref).filter(writes).collect()
+        services.map(Arc::as_ref).filter(is_writer).collect()
     }
 
     /// Whether the service has a container, or will get one without a further command.
@@ -144,24 +158,18 @@ impl ClusterState {
             return false;
         }
         let has_ended = || self.slots_of(&service.id).next().is_some() && !self.has_live_task(&service.id);
-        let runs_once = service.one_off.is_some() || service.runs.is_none() && self.has_completed(&service.id);
+        let runs_once = service.one_off.is_some() || (service.runs.is_none() && self.has_completed(&service.id));
         !(runs_once && has_ended())
     }
 
     fn refuse_replicas_on_one_directory(&self, before: &Self, database: &Service) -> Result<(), CommandError> {
         let Some(storage) = self.directory_of_all_replicas(database) else { return Ok(()) };
         let earlier = before.services.get(&database.id).filter(|earlier| !earlier.removing);
-        let has_no_more_replicas = |earlier: &Service| match (earlier.spec.max_replicas(), database.spec.max_replicas())
-        {
-            (Some(earlier), Some(now)) => now <= earlier,
-            (earlier, now) => earlier == now,
-        };
         // Replicas that already shared the directory may go on, if their mounts are the same and their number does not
         // grow.
-        let is_known = earlier.is_some_and(|earlier| {
-            has_no_more_replicas(earlier) && earlier.task_spec().mounts == database.task_spec().mounts
-        });
-        if is_known {
+        let was_already_shared = earlier
+            .is_some_and(|earlier| has_no_more_replicas(earlier, database) && has_same_mounts(earlier, database));
+        if was_already_shared {
             return Ok(());
         }
         Err(CommandError::ReplicasShareData { service: database.id.clone(), storage: storage.to_string() })
@@ -184,31 +192,28 @@ impl ClusterState {
 
     /// The storage of the database's data directory, if `other` would run a second server on it.
     fn common_data_directory<'a>(&'a self, database: &'a Service, other: &'a Service) -> Option<Storage<'a>> {
-        self.common_storage(database, other).filter(|_| database.id != other.id)?;
-        let (spec, other_spec) = (database.task_spec(), other.task_spec());
-        // A plain container's spec has only the ID of its image.
-        let other_image = other.container.as_ref().map_or(&other_spec.image, |container| &container.image);
-        let runs_same_server = are_same_repository(&spec.image, other_image)
-            && (spec.has_same_command(other_spec) || !other_spec.replaces_program(database.image_declarations()));
-        if !runs_same_server && !self.is_database(other) {
+        if self.common_storage(database, other).is_none() || database.id == other.id {
             return None;
         }
-        let [own, others] = [database, other].map(|service| DataDirectories::new(self, service, database));
-        own.shared_with(&others)
+        if !runs_same_server(database, other) && !self.is_database(other) {
+            return None;
+        }
+        let database_directories = DataDirectories::new(self, database, database);
+        let other_directories = DataDirectories::new(self, other, database);
+        database_directories.shared_with(&other_directories)
     }
 
     /// Whether both ran on common storage before the command, and neither has since been changed to start the server.
-    fn have_shared_storage(&self, before: &Self, services: [&Service; 2]) -> bool {
+    fn was_storage_already_shared(&self, before: &Self, one: &Service, other: &Service) -> bool {
         let find_earlier = |service: &Service| {
             let earlier = before.services.get(&service.id).filter(|earlier| before.will_run(earlier))?;
             let is_same_program = earlier.task_spec().has_same_command(service.task_spec());
             (is_same_program || before.is_database(earlier)).then_some(earlier)
         };
-        let [Some(one), Some(other)] = services.map(find_earlier) else { return false };
-        let has_same_mounts = |earlier: &Service, now: &Service| earlier.task_spec().mounts == now.task_spec().mounts;
-        let have_same_mounts = has_same_mounts(one, services[0]) && has_same_mounts(other, services[1]);
-        have_same_mounts && before.common_storage(one, other).is_some()
-            || before.common_data_directory(one, other).is_some()
+        let [Some(earlier_one), Some(earlier_other)] = [one, other].map(find_earlier) else { return false };
+        let are_mounts_unchanged = has_same_mounts(earlier_one, one) && has_same_mounts(earlier_other, other);
+        (are_mounts_unchanged && before.common_storage(earlier_one, earlier_other).is_some())
+            || before.common_data_directory(earlier_one, earlier_other).is_some()
     }
 
     /// Storage that both services can write to, other than mounted configuration.
@@ -218,7 +223,8 @@ impl ClusterState {
             mounts.filter_map(|mount| mount.storage(|name| Some(&self.volumes.get(name)?.spec)))
         };
         let is_global = |service: &Service| service.spec.mode == Mode::Global;
-        storage_of(one).filter(|storage| storage_of(other).any(|it| it.overlaps(*storage))).find(|storage| {
+        let mut overlapping = storage_of(one).filter(|storage| storage_of(other).any(|it| it.overlaps(*storage)));
+        overlapping.find(|storage| {
             // A host path is a separate directory on each node, and so is a volume of global services. Two services
             // then share it only if they can run on the same node.
             let differs_by_node = match storage {
@@ -236,13 +242,34 @@ impl ClusterState {
         // A standalone host has both roles.
         let is_standalone = self.controllers.is_empty();
         self.nodes.values().any(|node| {
-            constraints().all(|it| it.is_met(node, self.has_controller(node)) || is_standalone && it.is_met(node, true))
+            constraints().all(|constraint| {
+                constraint.is_met(node, self.has_controller(node)) || (is_standalone && constraint.is_met(node, true))
+            })
         })
     }
 }
 
+fn runs_same_server(database: &Service, other: &Service) -> bool {
+    let (spec, other_spec) = (database.task_spec(), other.task_spec());
+    // A plain container's spec has only the ID of its image.
+    let other_image = other.container.as_ref().map_or(&other_spec.image, |container| &container.image);
+    are_same_repository(&spec.image, other_image)
+        && (spec.has_same_command(other_spec) || !other_spec.replaces_program(database.image_declarations()))
+}
+
+fn has_no_more_replicas(earlier: &Service, now: &Service) -> bool {
+    match (earlier.spec.max_replicas(), now.spec.max_replicas()) {
+        (Some(earlier), Some(now)) => now <= earlier,
+        (earlier, now) => earlier == now,
+    }
+}
+
+fn has_same_mounts(earlier: &Service, now: &Service) -> bool {
+    earlier.task_spec().mounts == now.task_spec().mounts
+}
+
 /// The refusal of `second`, beside the server `first`.
-fn second_server(first: &Service, second: &Service, storage: Storage<'_>) -> CommandError {
+fn second_server_error(first: &Service, second: &Service, storage: Storage<'_>) -> CommandError {
     let storage = storage.to_string();
     match &second.one_off {
         Some(one_off) => CommandError::OneOffServer { service: one_off.of.clone(), storage },
