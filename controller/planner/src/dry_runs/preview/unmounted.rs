@@ -5,7 +5,7 @@
 //! |---|---|
 //! | *source* | a volume, or the host directory of a bind mount |
 //! | *target* | the path in the container at which a source is mounted |
-//! | `stays` | the replica still exists after the change: its service is not removed, and it is not scaled away |
+//! | `keeps_replica` | the replica still exists after the change: it is neither removed with its service nor scaled away |
 //!
 //! For example, `db` has its data in the volume `pgdata`, and an edit changes that name to `pg-data`. No service mounts
 //! `pgdata` any more, so the plan warns that its data stays there, and says how to copy it. The target gets a volume
@@ -43,12 +43,14 @@ impl Source {
     fn new(service: &Service, mount: &Mount, slot: &Slot) -> Option<Self> {
         match mount {
             Mount::Volume { name: Some(name), .. } => Some(Self::Volume(name.for_slot(slot))),
-            Mount::Volume { name: None, target, .. } => {
-                Some(Self::Volume(VolumeName::of_replica(&service.id, slot, target)))
-            }
+            Mount::Volume { name: None, target, .. } => Some(Self::anonymous(service, slot, target)),
             Mount::Bind { source, .. } => Some(Self::Directory(source.clone())),
             Mount::Tmpfs { .. } | Mount::Sent { .. } => None,
         }
+    }
+
+    fn anonymous(service: &Service, slot: &Slot, target: &Path) -> Self {
+        Self::Volume(VolumeName::of_replica(&service.id, slot, target))
     }
 }
 
@@ -62,7 +64,7 @@ impl fmt::Display for Source {
 }
 
 /// A source that a replica can write to before the change.
-struct Written<'a> {
+struct WritableSource<'a> {
     source: Source,
     /// `None`: a `VOLUME` of an image that was not inspected.
     target: Option<&'a Path>,
@@ -71,7 +73,7 @@ struct Written<'a> {
 }
 
 /// Data that a replica no longer has after the change.
-struct LeftData {
+struct UnmountedData {
     warning: String,
     /// The replica gets an empty volume instead.
     is_replaced: bool,
@@ -105,74 +107,79 @@ impl<'a> ServiceChange<'a> {
     }
 
     pub(super) fn warnings(&self, slots: &[SlotPlan]) -> Vec<String> {
-        let mut warnings = Vec::from_iter(self.left_data(slots).into_iter().map(|left| left.warning));
-        warnings.extend(self.moved_image_volume());
+        let mut warnings = Vec::from_iter(self.find_unmounted_data(slots).into_iter().map(|data| data.warning));
+        warnings.extend(self.moved_volume_warning());
         warnings
     }
 
     /// Whether a replica would find an empty volume where it has its data now.
     pub(super) fn replaces_data(&self, slots: &[SlotPlan]) -> bool {
-        self.left_data(slots).iter().any(|left| left.is_replaced)
-            || self.has_edited_tag() && self.moved_image_volume().is_some() && data::has_data(self.before, self.old)
+        self.find_unmounted_data(slots).iter().any(|data| data.is_replaced)
+            || (self.has_edited_tag() && self.moved_volume_warning().is_some() && data::has_data(self.before, self.old))
     }
 
     /// One entry for each source with data that the change unmounts or replaces, and for each place that has such data.
-    fn left_data(&self, slots: &[SlotPlan]) -> Vec<LeftData> {
+    fn find_unmounted_data(&self, slots: &[SlotPlan]) -> Vec<UnmountedData> {
         // A scheduled job, or a service that is scaled to 0, has no slots in the plan.
-        let first = [SlotPlan { slot: Slot::Replica(1), action: SlotAction::Keep, node: None, cause: None }];
-        let (mut reported, mut left) = (BTreeSet::new(), Vec::new());
-        for plan in if slots.is_empty() { &first } else { slots } {
+        let first_slot = [SlotPlan { slot: Slot::Replica(1), action: SlotAction::Keep, node: None, cause: None }];
+        let plans: &[SlotPlan] = if slots.is_empty() { &first_slot } else { slots };
+        let mut reported = BTreeSet::new();
+        let mut unmounted = Vec::new();
+        for plan in plans {
             // A stopped service still has its volumes.
-            let stays = self.new.is_some_and(|new| new.stopped || plan.action != SlotAction::Stop);
-            if stays && self.new.is_some_and(|new| self.has_same_mounts(new)) {
+            let keeps_replica = self.new.is_some_and(|new| new.stopped || plan.action != SlotAction::Stop);
+            if keeps_replica && self.new.is_some_and(|new| self.has_same_mounts(new)) {
                 continue;
             }
-            for written in self.written(&plan.slot) {
-                let is_replaced = self.gets_empty_volume(&written, &plan.slot, stays);
-                if (is_replaced || !self.is_still_mounted(&written, &plan.slot, stays))
-                    && let Some(location) = self.location(&written.source, &plan.slot)
-                    && reported.insert((written.source.clone(), location))
+            for writable in self.writable_sources(&plan.slot) {
+                let is_replaced = self.gets_empty_volume(&writable, &plan.slot, keeps_replica);
+                let is_unmounted = is_replaced || !self.is_still_mounted(&writable, &plan.slot, keeps_replica);
+                if is_unmounted
+                    && let Some(location) = self.location(&writable.source, &plan.slot)
+                    && reported.insert((writable.source.clone(), location))
                 {
-                    left.push(LeftData { warning: self.warning(&written, location, plan, stays), is_replaced });
+                    let warning = self.warning(&writable, location, plan, keeps_replica);
+                    unmounted.push(UnmountedData { warning, is_replaced });
                 }
             }
         }
-        left
+        unmounted
     }
 
     /// Whether the replica would use an empty volume instead of the source.
-    fn gets_empty_volume(&self, written: &Written<'_>, slot: &Slot, stays: bool) -> bool {
-        let Some(target) = written.target.filter(|_| !written.is_uncertain) else { return false };
-        let is_disposable = match &written.source {
+    fn gets_empty_volume(&self, writable: &WritableSource<'_>, slot: &Slot, keeps_replica: bool) -> bool {
+        let Some(target) = writable.target.filter(|_| !writable.is_uncertain) else { return false };
+        // `x-pin: false` marks the data as disposable.
+        let is_disposable = match &writable.source {
             Source::Volume(_) => self.old.spec.volume_pins.get(target) == Some(&false),
             Source::Directory(path) => self.old.spec.pins.get(path) == Some(&false),
         };
-        // The source that the replica gets instead: that of a mount at the same target, or else the anonymous volume
-        // for a `VOLUME` of the new image. `None` if there is none, or if `x-pin: false` marks the data as disposable.
-        let next = match (self.replacement(target, stays), self.new.filter(|_| stays)) {
-            _ if is_disposable => None,
-            // An unrelated new service may use the same path as a removed one.
-            (Some((service, _)), _)
-                if self.new.is_none() && !service.spec.task.has_same_repository(&self.old.spec.task) =>
-            {
-                None
-            }
-            (Some((service, mount)), _) => Source::new(service, mount, slot),
-            (None, Some(new)) => self
-                .image_volume_instead_of(target, new)
-                .map(|path| Source::Volume(VolumeName::of_replica(&new.id, slot, path))),
-            (None, None) => None,
-        };
+        if is_disposable {
+            return false;
+        }
         // Only another volume that has no data counts as empty. A bind mount never does.
-        match next.filter(|next| *next != written.source) {
+        match self.next_source(target, slot, keeps_replica).filter(|next| *next != writable.source) {
             Some(Source::Volume(name)) if name.is_of_replica() => {
                 let volume = self.before.anonymous_volume(&name);
                 !volume.is_some_and(|volume| volume.node.is_some_and(|node| volume.has_data_on(node)))
             }
-            Some(Source::Volume(name)) if self.is_sent_copy(&name, &written.source) => false,
+            Some(Source::Volume(name)) if self.is_sent_copy(&name, &writable.source) => false,
             Some(next @ Source::Volume(_)) => self.location(&next, slot).is_none(),
             Some(Source::Directory(_)) | None => false,
         }
+    }
+
+    /// The source that the replica gets at `target`: that of a mount there, or else the anonymous volume for a `VOLUME`
+    /// of the new image.
+    fn next_source(&self, target: &Path, slot: &Slot, keeps_replica: bool) -> Option<Source> {
+        if let Some((service, mount)) = self.replacement(target, keeps_replica) {
+            // An unrelated new service may use the same path as a removed one.
+            let is_unrelated = self.new.is_none() && !service.spec.task.has_same_repository(&self.old.spec.task);
+            return if is_unrelated { None } else { Source::new(service, mount, slot) };
+        }
+        let new = self.new.filter(|_| keeps_replica)?;
+        let path = self.image_volume_instead_of(target, new)?;
+        Some(Source::anonymous(new, slot, path))
     }
 
     /// Whether the volume stores the project directory that was a bind mount so far, as after `--send-files`.
@@ -185,11 +192,14 @@ impl<'a> ServiceChange<'a> {
 
     /// The new image's `VOLUME` at `target`, or else the one that another version of the image has in its place.
     fn image_volume_instead_of(&self, target: &Path, new: &Service) -> Option<&'a PathBuf> {
-        let after = self.image_volumes(new)?;
-        after.iter().find(|path| *path == target).or_else(|| {
-            let before = self.image_volumes(self.old).filter(|before| before.iter().any(|path| path == target))?;
-            after.iter().find(|path| self.has_edited_tag() && !before.contains(path) && mount_at(new, path).is_none())
-        })
+        let new_paths = self.image_volumes(new)?;
+        if let Some(same_path) = new_paths.iter().find(|path| *path == target) {
+            return Some(same_path);
+        }
+        let old_paths = self.image_volumes(self.old).filter(|paths| paths.iter().any(|path| path == target))?;
+        new_paths
+            .iter()
+            .find(|path| self.has_edited_tag() && !old_paths.contains(path) && mount_at(new, path).is_none())
     }
 
     /// Whether the file names another tag of the same image. A tag that has moved in its registry is no such edit.
@@ -203,12 +213,12 @@ impl<'a> ServiceChange<'a> {
     }
 
     /// Warns if the data stays mounted where only the old image has a `VOLUME`, and the new one has another.
-    fn moved_image_volume(&self) -> Option<String> {
+    fn moved_volume_warning(&self) -> Option<String> {
         let new = self.new?;
-        let (before, after) = (self.image_volumes(self.old)?, self.image_volumes(new)?);
+        let (old_paths, new_paths) = (self.image_volumes(self.old)?, self.image_volumes(new)?);
         let is_mounted = |path: &Path| mount_at(new, path).is_some_and(|mount| is_writable(new, mount));
-        let from = before.iter().find(|path| !after.contains(path) && is_mounted(path))?;
-        let to = after.iter().find(|path| !before.contains(path) && mount_at(new, path).is_none())?;
+        let from = old_paths.iter().find(|path| !new_paths.contains(path) && is_mounted(path))?;
+        let to = new_paths.iter().find(|path| !old_paths.contains(path) && mount_at(new, path).is_none())?;
         Some(format!(
             "the new image has a VOLUME at {} instead of {}, so it may not use the data that is mounted there; read its \
              upgrade notes",
@@ -219,70 +229,76 @@ impl<'a> ServiceChange<'a> {
 
     /// The sources that the replica can write to before the change: its writable mounts, and the anonymous volumes for
     /// its image's `VOLUME`s.
-    fn written(&self, slot: &Slot) -> Vec<Written<'a>> {
-        let (old, mut written) = (self.old, Vec::new());
+    fn writable_sources(&self, slot: &Slot) -> Vec<WritableSource<'a>> {
+        let old = self.old;
+        let mut sources = Vec::new();
         for mount in old.spec.task.mounts.iter().filter(|mount| is_writable(old, mount)) {
             if let Some(source) = Source::new(old, mount, slot) {
-                written.push(Written { source, target: Some(mount.target()), is_uncertain: false });
+                sources.push(WritableSource { source, target: Some(mount.target()), is_uncertain: false });
             }
         }
         if !old.has_image_volumes {
-            return written;
+            return sources;
         }
         if let Some(paths) = self.image_volumes(old) {
             for path in paths.iter().filter(|path| mount_at(old, path).is_none()) {
-                let source = Source::Volume(VolumeName::of_replica(&old.id, slot, path));
-                written.push(Written { source, target: Some(path), is_uncertain: false });
+                let source = Source::anonymous(old, slot, path);
+                sources.push(WritableSource { source, target: Some(path), is_uncertain: false });
             }
-            return written;
+        } else {
+            self.add_volumes_of_uninspected_image(slot, &mut sources);
         }
+        sources
+    }
+
+    fn add_volumes_of_uninspected_image(&self, slot: &Slot, sources: &mut Vec<WritableSource<'a>>) {
+        let old = self.old;
         // The old image was not inspected, so the paths of its `VOLUME`s are unknown. The state knows anonymous volumes
         // only by names that are derived from those paths. Deriving such a name from the target of each new mount shows
         // which volumes the new mounts would hide.
-        let mut covered = BTreeMap::new();
+        let mut hidden = BTreeMap::new();
         for target in self.new.iter().flat_map(|new| &new.spec.task.mounts).map(Mount::target) {
             if mount_at(old, target).is_none() {
-                covered.insert(VolumeName::of_replica(&old.id, slot, target), target);
+                hidden.insert(VolumeName::of_replica(&old.id, slot, target), target);
             }
         }
         let mut recorded = self.before.anonymous_volumes(old, slot);
         recorded.retain(|volume| volume.service.id == old.id);
         for volume in &recorded {
             let source = Source::Volume(volume.name.clone());
-            if written.iter().all(|other| other.source != source) {
-                written.push(Written { source, target: covered.get(volume.name).copied(), is_uncertain: false });
+            if sources.iter().all(|other| other.source != source) {
+                sources.push(WritableSource { source, target: hidden.get(volume.name).copied(), is_uncertain: false });
             }
         }
         // The state has no records for the anonymous volumes of global replicas, or of agents before 0.4.0. Any new
         // mount may then hide one.
-        for (name, target) in covered.into_iter().filter(|_| recorded.is_empty()) {
-            written.push(Written { source: Source::Volume(name), target: Some(target), is_uncertain: true });
+        if recorded.is_empty() {
+            for (name, target) in hidden {
+                sources.push(WritableSource { source: Source::Volume(name), target: Some(target), is_uncertain: true });
+            }
         }
-        written
     }
 
     /// Whether the service keeps the source, or another one of the stack can write to it.
-    fn is_still_mounted(&self, written: &Written<'_>, slot: &Slot, stays: bool) -> bool {
-        if let Some(new) = self.new {
-            // A replica that is scaled away leaves its own volumes unmounted, but not those that all replicas share.
-            // Slot 0, which no replica has, matches only the shared ones.
-            let slot = if stays { slot } else { &Slot::Replica(0) };
-            if new.spec.task.mounts.iter().any(|mount| Source::new(new, mount, slot).as_ref() == Some(&written.source))
-            {
-                return true;
-            }
-            let is_anonymous = matches!(&written.source, Source::Volume(name) if name.is_of_replica());
-            let is_covered = written.target.is_some_and(|target| mount_at(new, target).is_some());
-            let is_source =
-                |path: &PathBuf| Source::Volume(VolumeName::of_replica(&new.id, slot, path)) == written.source;
-            let is_declared =
-                self.image_volumes(new).map_or(new.has_image_volumes, |paths| paths.iter().any(is_source));
-            // An anonymous volume also stays mounted if the new image has its `VOLUME`, and no mount hides that.
-            if stays && is_anonymous && is_declared && !is_covered {
-                return true;
-            }
+    fn is_still_mounted(&self, writable: &WritableSource<'_>, slot: &Slot, keeps_replica: bool) -> bool {
+        self.is_kept_by_service(writable, slot, keeps_replica)
+            || self.other_services().any(|other| can_write_to(other, slot, &writable.source))
+    }
+
+    fn is_kept_by_service(&self, writable: &WritableSource<'_>, slot: &Slot, keeps_replica: bool) -> bool {
+        let Some(new) = self.new else { return false };
+        // A replica that is scaled away leaves its own volumes unmounted, but not those that all replicas share.
+        // Slot 0, which no replica has, matches only the shared ones.
+        let slot = if keeps_replica { slot } else { &Slot::Replica(0) };
+        if new.spec.task.mounts.iter().any(|mount| Source::new(new, mount, slot).as_ref() == Some(&writable.source)) {
+            return true;
         }
-        self.other_services().any(|other| can_write_to(other, slot, &written.source))
+        // An anonymous volume also stays mounted if the new image has its `VOLUME`, and no mount hides that.
+        let is_anonymous = matches!(&writable.source, Source::Volume(name) if name.is_of_replica());
+        let is_hidden = writable.target.is_some_and(|target| mount_at(new, target).is_some());
+        let is_source = |path: &PathBuf| Source::anonymous(new, slot, path) == writable.source;
+        let is_declared = self.image_volumes(new).map_or(new.has_image_volumes, |paths| paths.iter().any(is_source));
+        keeps_replica && is_anonymous && is_declared && !is_hidden
     }
 
     fn other_services(&self) -> impl Iterator<Item = &'a Service> {
@@ -318,47 +334,56 @@ impl<'a> ServiceChange<'a> {
     }
 
     /// The mount that takes the place of the source, in the service or in a new one that replaces it.
-    fn replacement(&self, target: &Path, stays: bool) -> Option<(&'a Service, &'a Mount)> {
+    fn replacement(&self, target: &Path, keeps_replica: bool) -> Option<(&'a Service, &'a Mount)> {
         if let Some(new) = self.new {
-            return mount_at(new, target).filter(|_| stays).map(|mount| (new, mount));
+            return mount_at(new, target).filter(|_| keeps_replica).map(|mount| (new, mount));
         }
         let mut created = self.other_services().filter(|other| !self.before.services.contains_key(&other.id));
         created.find_map(|other| Some((other, mount_at(other, target)?)))
     }
 
-    fn warning(&self, written: &Written<'_>, location: Location<'_>, plan: &SlotPlan, stays: bool) -> String {
-        let (source, slot) = (&written.source, &plan.slot);
-        let condition = if written.is_uncertain { "if the image has a VOLUME there, " } else { "" };
-        let data = format!("{condition}its data stays in {source}{location}");
-        let Some(target) = written.target else { return format!("an anonymous volume is no longer mounted; {data}") };
+    fn warning(
+        &self,
+        writable: &WritableSource<'_>,
+        location: Location<'_>,
+        plan: &SlotPlan,
+        keeps_replica: bool,
+    ) -> String {
+        let (source, slot) = (&writable.source, &plan.slot);
+        let condition = if writable.is_uncertain { "if the image has a VOLUME there, " } else { "" };
+        let data_note = format!("{condition}its data stays in {source}{location}");
+        let Some(target) = writable.target else {
+            return format!("an anonymous volume is no longer mounted; {data_note}");
+        };
         let path = target.display();
-        let Some((service, mount)) = self.replacement(target, stays) else {
-            return format!("{path} is no longer mounted; {data}");
+        let Some((service, mount)) = self.replacement(target, keeps_replica) else {
+            return format!("{path} is no longer mounted; {data_note}");
         };
         let next = match (Source::new(service, mount, slot), mount) {
             (Some(Source::Volume(next)), _) => next,
-            (Some(directory), _) => return format!("{path} gets {directory}; {data}"),
-            (None, Mount::Tmpfs { .. }) => return format!("{path} gets a tmpfs; {data}"),
-            (None, _) => return format!("{path} gets sent files; {data}"),
+            (Some(directory), _) => return format!("{path} gets {directory}; {data_note}"),
+            (None, Mount::Tmpfs { .. }) => return format!("{path} gets a tmpfs; {data_note}"),
+            (None, _) => return format!("{path} gets sent files; {data_note}"),
         };
         match self.location(&Source::Volume(next.clone()), slot).filter(|_| !next.is_of_replica()) {
-            Some(Location::FileServer) => return format!("{path} gets the volume {next}; {data}"),
-            Some(_) => return format!("{path} gets the existing volume {next}; {data}"),
+            Some(Location::FileServer) => return format!("{path} gets the volume {next}; {data_note}"),
+            Some(_) => return format!("{path} gets the existing volume {next}; {data_note}"),
             None => {}
         }
-        let mut warning = format!("{path} gets the new volume {next}; {data}");
+        let mut warning = format!("{path} gets the new volume {next}; {data_note}");
         if let Location::Node(from) = location
             && !next.is_of_replica()
-            && mount_at(self.old, target).is_none_or(is_whole)
-            && is_whole(mount)
+            && mount_at(self.old, target).is_none_or(is_whole_source)
+            && is_whole_source(mount)
         {
-            let commands = self.copy_commands(source, &next, [from, plan.node.as_ref().unwrap_or(from)]);
+            let to = plan.node.as_ref().unwrap_or(from);
+            let commands = self.copy_commands(source, &next, from, to);
             warning += &format!(". To copy it: `rctl stop {}`, {commands}, then apply", self.old.id);
         }
         warning
     }
 
-    fn copy_commands(&self, source: &Source, next: &VolumeName, [from, to]: [&NodeId; 2]) -> String {
+    fn copy_commands(&self, source: &Source, next: &VolumeName, from: &NodeId, to: &NodeId) -> String {
         let export = match source {
             Source::Volume(name) => format!("rctl volume export --node {from} {name}"),
             Source::Directory(path) => format!("ssh {from} \"sudo tar -cC '{}' .\"", path.display()),
@@ -373,7 +398,7 @@ impl<'a> ServiceChange<'a> {
 }
 
 /// Whether the container sees all the files that an export or an import of the mount's source has.
-fn is_whole(mount: &Mount) -> bool {
+fn is_whole_source(mount: &Mount) -> bool {
     !matches!(mount, Mount::Volume { subpath: Some(subpath), .. } if subpath != Path::new(STORED_ENTRY))
 }
 
