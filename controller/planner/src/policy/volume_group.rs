@@ -137,7 +137,7 @@ impl<'a> VolumeGroup<'a> {
         let mut remaining: Vec<Member<'a>> =
             state.services.values().flat_map(|service| Member::all(state, service)).collect();
         let mut group = Self::new(state, name, node);
-        let is_here = |name: &&VolumeName| is_on_node(state, name, node);
+        let is_on_group_node = |name: &&VolumeName| is_on_node(state, name, node);
         // Each member may bring further volumes, and each volume further members.
         loop {
             let (joining, others): (Vec<_>, Vec<_>) =
@@ -145,7 +145,7 @@ impl<'a> VolumeGroup<'a> {
             if joining.is_empty() {
                 break;
             }
-            group.volumes.extend(joining.iter().flat_map(|member| &member.volumes).filter(is_here).cloned());
+            group.volumes.extend(joining.iter().flat_map(|member| &member.volumes).filter(is_on_group_node).cloned());
             group.members.extend(joining);
             remaining = others;
         }
@@ -154,15 +154,14 @@ impl<'a> VolumeGroup<'a> {
 
     /// Whether the replica mounts one of the group's volumes, or shares namespaces with one of its members.
     fn is_tied_to(&self, other: &Member<'_>) -> bool {
-        let shares = |member: &Member<'_>| member.follows(other) || other.follows(member);
-        !other.volumes.is_disjoint(&self.volumes) || self.members.iter().any(shares)
+        let shares_namespaces =
+            |member: &Member<'_>| member.joins_namespaces_of(other) || other.joins_namespaces_of(member);
+        !other.volumes.is_disjoint(&self.volumes) || self.members.iter().any(shares_namespaces)
     }
 
     /// Why this member keeps the group on its node, if it does.
     fn reason_to_stay(&self, member: &Member<'_>) -> Option<String> {
         let (service, title) = (member.service, member.service.title());
-        let follows_data =
-            |partner: &Member<'_>| member.follows(partner) && !partner.volumes.is_disjoint(&self.volumes);
         if service.container.is_some() {
             Some(format!("{title} uses it, and a plain container never leaves its node; remove that first"))
         } else if service.spec.mode == Mode::Global {
@@ -170,9 +169,15 @@ impl<'a> VolumeGroup<'a> {
         } else {
             // A replica runs wherever the replica does whose namespaces it shares. It can therefore follow the volumes
             // only if that one mounts a volume of the group too.
-            let partner = member.partners.first().filter(|_| !self.members.iter().any(follows_data))?;
+            let partner = member.partners.first().filter(|_| !self.has_partner_with_group_volume(member))?;
             Some(format!("{title} uses it and runs wherever {partner} does; mount the volume in {partner} too"))
         }
+    }
+
+    fn has_partner_with_group_volume(&self, member: &Member<'_>) -> bool {
+        self.members
+            .iter()
+            .any(|partner| member.joins_namespaces_of(partner) && !partner.volumes.is_disjoint(&self.volumes))
     }
 
     pub(super) fn refusal(&self, reason: String) -> CommandError {
@@ -181,26 +186,27 @@ impl<'a> VolumeGroup<'a> {
 
     /// Checks that `requested` can run the replicas, or picks the node that suits them best.
     pub fn target(&self, requested: Option<&NodeId>) -> Result<NodeId, CommandError> {
-        self.choose(requested, Transfer::Copy)
+        self.choose_node(requested, Transfer::Copy)
     }
 
     /// Checks that the node can run the replicas with the data that it already has.
     pub fn check_adoption(&self, node: &NodeId) -> Result<(), CommandError> {
-        self.choose(Some(node), Transfer::Adoption).map(drop)
+        self.choose_node(Some(node), Transfer::Adoption).map(drop)
     }
 
-    fn choose(&self, requested: Option<&NodeId>, transfer: Transfer) -> Result<NodeId, CommandError> {
+    fn choose_node(&self, requested: Option<&NodeId>, transfer: Transfer) -> Result<NodeId, CommandError> {
         if requested == Some(self.node) && !self.is_unplaced {
             return Err(self.refusal(format!("it is already on {}", self.node)));
         }
-        let (state, group) = (self.state, self.requirements());
-        let hosts = Hosts::from_state(state);
-        let (mut eligible, mut rejections) = (BTreeSet::new(), Vec::new());
+        let requirements = self.requirements();
+        let hosts = Hosts::from_state(self.state);
+        let mut eligible = BTreeSet::new();
+        let mut rejections = Vec::new();
         let is_candidate = |node: &NodeId| match requested {
             Some(requested) => node == requested,
             None => node != self.node || self.is_unplaced,
         };
-        for (node, rank) in hosts.ranks_for_all(state, &group).filter(|(node, _)| is_candidate(node)) {
+        for (node, rank) in hosts.ranks_for_all(self.state, &requirements).filter(|(node, _)| is_candidate(node)) {
             if transfer == Transfer::Copy
                 && let Some(volume) = self.anonymous_volume_with_data_on(node)
             {
@@ -214,11 +220,19 @@ impl<'a> VolumeGroup<'a> {
                 Err(reason) => rejections.push(format!("{node} {reason}")),
             }
         }
-        match (eligible.first(), requested) {
-            (Some((_, node)), _) => Ok(NodeId::clone(node)),
-            (None, Some(node)) if rejections.is_empty() => Err(CommandError::NoSuchNode(node.clone())),
-            (None, None) if rejections.is_empty() => Err(self.refusal("there is no other node".to_owned())),
-            (None, _) => Err(self.refusal(rejections[..rejections.len().min(MAX_NAMED_NODES)].join("; "))),
+        match eligible.first() {
+            Some((_rank, node)) => Ok(NodeId::clone(node)),
+            None => Err(self.no_eligible_node_error(requested, &rejections)),
+        }
+    }
+
+    fn no_eligible_node_error(&self, requested: Option<&NodeId>, rejections: &[String]) -> CommandError {
+        if !rejections.is_empty() {
+            return self.refusal(rejections[..rejections.len().min(MAX_NAMED_NODES)].join("; "));
+        }
+        match requested {
+            Some(node) => CommandError::NoSuchNode(node.clone()),
+            None => self.refusal("there is no other node".to_owned()),
         }
     }
 
@@ -285,11 +299,9 @@ impl<'a> VolumeGroup<'a> {
             return Some(format!("{} to be up, because it may be migrating its data", task.name()));
         }
         let serving = self.tasks().filter(|task| self.state.is_up(task));
-        let specs = serving.map(|task| (&task.service, task.spec_version)).collect_set();
-        specs
-            .into_iter()
-            .find_map(|(id, version)| self.check_stop(id, version, clock).err())
-            .map(|wait| wait.to_string())
+        let versions = serving.map(|task| (&task.service, task.spec_version)).collect_set();
+        let wait = versions.into_iter().find_map(|(id, version)| self.check_stop(id, version, clock).err())?;
+        Some(wait.to_string())
     }
 
     /// Whether the group's replicas of this service may stop together, and could start again with this version.
@@ -327,28 +339,25 @@ impl<'a> Member<'a> {
     /// The service's replicas as possible members: those that should run, those with a live task, and those that were
     /// scaled away but have left anonymous volumes. Empty if the service has no volumes and shares no namespaces.
     fn all(state: &'a ClusterState, service: &'a Service) -> Vec<Self> {
-        let is_tied = |spec: &Arc<TaskSpec>| spec.volumes().next().is_some() || spec.shares_with().is_some();
+        let has_volumes_or_partner =
+            |spec: &Arc<TaskSpec>| spec.volumes().next().is_some() || spec.shares_with().is_some();
         let anonymous = state.with_followers(service).flat_map(|service| service.anonymous_volumes.keys());
-        let with_data: Vec<_> = anonymous.filter_map(|name| Some(state.anonymous_volume(name)?.replica)).collect();
-        if !service.specs.values().any(is_tied) && with_data.is_empty() {
+        let replicas_with_data: Vec<_> =
+            anonymous.filter_map(|name| Some(state.anonymous_volume(name)?.replica)).collect();
+        if !service.specs.values().any(has_volumes_or_partner) && replicas_with_data.is_empty() {
             return Vec::new();
         }
-        let live = state.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
-        let live: Vec<_> = live.filter_map(|task| Some((task.slot.clone(), &**state.task_spec(task)?))).collect();
-        let should_run = !service.removing && service.one_off.is_none();
-        // With a volume template, each replica from 1 to the count has its own volumes. Without one, all replicas mount
-        // the same named volumes, and their numbers may have gaps. The slots of the live tasks then represent the
-        // service, or slot 1 if there are none.
-        let count = match service.spec.task.has_volume_templates() {
-            true => service.replicas().unwrap_or_default(),
-            false => live.is_empty().into(),
-        };
-        let slots = (1..=count).chain(with_data).map(Slot::Replica).chain(live.iter().map(|(slot, _)| slot.clone()));
-        let desired: Vec<_> = slots.filter(|_| should_run).map(|slot| (slot, service.task_spec())).collect();
+        let live_tasks = state.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
+        let live_specs: Vec<(Slot, &TaskSpec)> =
+            live_tasks.filter_map(|task| Some((task.slot.clone(), &**state.task_spec(task)?))).collect();
+        let live_slots = live_specs.iter().map(|(slot, _)| slot.clone()).collect();
+        let latest_slots = list_slots_with_latest_spec(service, live_slots, replicas_with_data);
+        let latest_specs = latest_slots.into_iter().map(|slot| (slot, service.task_spec()));
         let mut members = BTreeMap::new();
-        for (slot, spec) in live.into_iter().chain(desired) {
-            let new = || Self { service, slot: slot.clone(), volumes: BTreeSet::new(), partners: BTreeSet::new() };
-            let member = members.entry(slot.clone()).or_insert_with(new);
+        for (slot, spec) in live_specs.into_iter().chain(latest_specs) {
+            let new_member =
+                || Self { service, slot: slot.clone(), volumes: BTreeSet::new(), partners: BTreeSet::new() };
+            let member = members.entry(slot.clone()).or_insert_with(new_member);
             member.volumes.extend(spec.volumes_in(&slot));
             member.volumes.extend(state.anonymous_volumes(service, &slot).iter().map(|volume| volume.name.clone()));
             member.partners.extend(spec.shares_with().map(|name| restart::sibling_id(service, name)));
@@ -374,7 +383,7 @@ impl<'a> Member<'a> {
     }
 
     /// Whether this replica shares the namespaces of the other.
-    fn follows(&self, other: &Member<'_>) -> bool {
+    fn joins_namespaces_of(&self, other: &Member<'_>) -> bool {
         self.slot == other.slot && self.partners.contains(&other.service.id)
     }
 
@@ -383,6 +392,24 @@ impl<'a> Member<'a> {
         let tasks = || state.tasks_in(&self.service.id, &self.slot);
         tasks().any(|task| !task.status.state.is_terminal()) && tasks().any(|task| task.node.is_some())
     }
+}
+
+/// The slots whose members get the volumes and partners of the service's latest spec. May repeat a slot.
+fn list_slots_with_latest_spec(service: &Service, live_slots: Vec<Slot>, replicas_with_data: Vec<u32>) -> Vec<Slot> {
+    if service.removing || service.one_off.is_some() {
+        return Vec::new();
+    }
+    // With a volume template, each replica from 1 to the count has its own volumes. Without one, all replicas mount the
+    // same named volumes, and their numbers may have gaps. The slots of the live tasks then represent the service, or
+    // slot 1 if there are none.
+    let count = if service.spec.task.has_volume_templates() {
+        service.replicas().unwrap_or_default()
+    } else if live_slots.is_empty() {
+        1
+    } else {
+        0
+    };
+    (1..=count).chain(replicas_with_data).map(Slot::Replica).chain(live_slots).collect()
 }
 
 fn is_on_node(state: &ClusterState, name: &VolumeName, node: &NodeId) -> bool {
