@@ -50,7 +50,8 @@ pub(crate) fn next_version(
     clock: &Clock,
     phase: impl FnOnce() -> UpdatePhase,
 ) -> Version {
-    let (current, latest) = (current_version(state, service, last, clock), service.spec_version);
+    let current = current_version(state, service, last, clock);
+    let latest = service.spec_version;
     if current == latest || service.rollout.is_held() {
         return current;
     }
@@ -78,7 +79,8 @@ fn current_version(state: &ClusterState, service: &Service, last: Option<&Arc<Ta
         return if is_reached { service.spec_version } else { last.spec_version };
     }
     let record = || TaskRecord::new(state, service, last, clock);
-    if last.desired == Desired::Stop(StopReason::Updated) && last.spec_version != service.spec_version {
+    let was_stopped_for_update = last.desired == Desired::Stop(StopReason::Updated);
+    if was_stopped_for_update && last.spec_version != service.spec_version {
         // The update has failed in another replica since this one was stopped for it.
         fallback_version(state, service, &record()).unwrap_or(service.spec_version)
     } else if is_reached || is_abandoned_attempt(service, last) {
@@ -93,18 +95,21 @@ fn current_version(state: &ClusterState, service: &Service, last: Option<&Arc<Ta
 fn is_worth_keeping(state: &ClusterState, service: &Service, last: &Task) -> bool {
     // A task that waits out a restart delay has no node yet, and counts one more failure than the task before it. It is
     // skipped, so that the result does not change during that delay.
-    let placed = state.tasks_in(&service.id, &last.slot).rfind(|task| task.node.is_some());
-    placed.is_some_and(|task| Failures::before(task) != Failures::Several)
-        && !matches!(last.desired, Desired::Stop(StopReason::ScaledDown | StopReason::Removed))
-        && !service.rollout.goes_back()
+    let last_placed = state.tasks_in(&service.id, &last.slot).rfind(|task| task.node.is_some());
+    let has_few_failures = last_placed.is_some_and(|task| Failures::before(task) != Failures::Several);
+    let was_scaled_away = matches!(last.desired, Desired::Stop(StopReason::ScaledDown | StopReason::Removed));
+    has_few_failures && !was_scaled_away && !service.rollout.goes_back()
 }
 
 /// The version that follows `last` while the update is held as failed. A replica that works keeps its version. One that
 /// has failed, or has never come up, goes back to the earlier version if it can.
 fn version_after_failure(state: &ClusterState, service: &Service, last: &TaskRecord) -> Version {
-    let is_failing = last.has_failed() || !last.task.status.has_come_up() && !last.task.past.was_stable;
+    let has_never_come_up = !last.task.status.has_come_up() && !last.task.past.was_stable;
+    let is_failing = last.has_failed() || has_never_come_up;
+    if !is_failing {
+        return last.task.spec_version;
+    }
     let earlier = match state.update_order(service) {
-        _ if !is_failing => None,
         // The earlier version has been running beside the failed one.
         UpdateOrder::StartFirst => service.rollout.needed().filter(|version| can_still_start(state, service, *version)),
         UpdateOrder::StopFirst => fallback_version(state, service, last),
@@ -134,21 +139,25 @@ pub(super) fn fallback_version(state: &ClusterState, service: &Service, last: &T
 
 /// Whether the slot has run the version of its last task, and would simply restart with it if there were no update.
 pub(crate) fn can_keep_version(state: &ClusterState, service: &Service, last: &Task, clock: &Clock) -> bool {
-    let was_shut_down = match last.desired {
-        // A stopped service starts with its latest spec, but that may have to wait for the upgrade of this node.
-        Desired::Stop(StopReason::Requested) => !is_on_outdated_node(state, last),
-        Desired::Stop(StopReason::Removed) => true,
-        // A global replica gets this reason if its node is drained while it is down.
-        Desired::Stop(StopReason::ScaledDown) => matches!(last.slot, Slot::Replica(_)),
-        _ => false,
-    };
-    let has_run = |task: &Arc<Task>| task.spec_version == last.spec_version && task.status.started.is_some();
+    let has_run_same_version =
+        |task: &Arc<Task>| task.spec_version == last.spec_version && task.status.started.is_some();
     !is_reached_by_update(state, service, last)
-        && !was_shut_down
+        && !was_shut_down(state, last)
         && is_long_running(service)
-        && state.tasks_in(&service.id, &last.slot).any(has_run)
+        && state.tasks_in(&service.id, &last.slot).any(has_run_same_version)
         && can_still_start(state, service, last.spec_version)
         && is_live_or_restarts(state, service, last, clock)
+}
+
+fn was_shut_down(state: &ClusterState, task: &Task) -> bool {
+    match task.desired {
+        // A stopped service starts with its latest spec, but that may have to wait for the upgrade of this node.
+        Desired::Stop(StopReason::Requested) => !is_on_outdated_node(state, task),
+        Desired::Stop(StopReason::Removed) => true,
+        // A global replica gets this reason if its node is drained while it is down.
+        Desired::Stop(StopReason::ScaledDown) => matches!(task.slot, Slot::Replica(_)),
+        _ => false,
+    }
 }
 
 fn is_on_outdated_node(state: &ClusterState, task: &Task) -> bool {
@@ -198,9 +207,9 @@ pub(crate) fn past_runs(
     clock: &Clock,
 ) -> PastRuns {
     let keeps_history = last.spec_version == version;
-    let last = TaskRecord::new(state, service, last, clock);
-    let can_fall_back = fallback::is_safe_after(state, service, &last);
-    let past = if keeps_history { last.past_runs(clock) } else { PastRuns::default() };
+    let record = TaskRecord::new(state, service, last, clock);
+    let can_fall_back = fallback::is_safe_after(state, service, &record);
+    let past = if keeps_history { record.past_runs(clock) } else { PastRuns::default() };
     PastRuns { can_fall_back, ..past }
 }
 
