@@ -81,17 +81,17 @@ pub fn problems(
     let mut found = Vec::new();
     for (name, service) in services {
         for (other, dependency) in &service.depends_on {
-            if let Some(unfit) = of_one(name, other, *dependency, services.get(other), is_named(other)) {
+            if let Some(unfit) = find_dependency_error(name, other, *dependency, services.get(other), is_named(other)) {
                 found.push(DependencyError { service: name.clone(), dependency: other.clone(), unfit });
             }
         }
     }
     let specs = services.iter().collect_map();
-    found.extend(cycles(&specs).iter().filter_map(|circle| cycle_error(services, circle)));
+    found.extend(cycles(&specs).iter().filter_map(|cycle| cycle_error(services, cycle)));
     found
 }
 
-fn of_one(
+fn find_dependency_error(
     name: &ServiceName,
     other: &ServiceName,
     dependency: Dependency,
@@ -105,76 +105,86 @@ fn of_one(
         ));
     }
     let Some(spec) = spec else {
-        let missing = dependency.required && !is_named;
-        return missing.then(|| {
-            let what = format!("`depends_on`: there is no service {other} in the file");
-            RuleError::new(what, "name a service of the same file, or write `required: false`")
+        let is_missing = dependency.required && !is_named;
+        return is_missing.then(|| {
+            let problem = format!("`depends_on`: there is no service {other} in the file");
+            RuleError::new(problem, "name a service of the same file, or write `required: false`")
         });
     };
-    let check = spec.task.healthcheck.as_ref();
-    let unchecked = check.is_some_and(|check| check.test == HealthTest::Disabled) && !spec.task.has_own_probe();
-    (unchecked && dependency.condition == Condition::Healthy).then(|| {
-        let what = format!("{name} waits for {other} to be healthy, whose healthcheck is disabled");
-        RuleError::new(what, format_args!("give {other} a healthcheck, or wait for `service_started`"))
+    let healthcheck = spec.task.healthcheck.as_ref();
+    let is_check_disabled = healthcheck.is_some_and(|check| check.test == HealthTest::Disabled);
+    let has_no_health_status = is_check_disabled && !spec.task.has_own_probe();
+    (has_no_health_status && dependency.condition == Condition::Healthy).then(|| {
+        let problem = format!("{name} waits for {other} to be healthy, whose healthcheck is disabled");
+        RuleError::new(problem, format_args!("give {other} a healthcheck, or wait for `service_started`"))
     })
 }
 
 /// Reports a cycle at one of its `depends_on` entries. Namespace sharing alone cannot form a cycle.
-fn cycle_error(services: &BTreeMap<ServiceName, ServiceSpec>, circle: &[&ServiceName]) -> Option<DependencyError> {
-    let depends = |(one, next): &(&ServiceName, &ServiceName)| {
+fn cycle_error(services: &BTreeMap<ServiceName, ServiceSpec>, cycle: &[&ServiceName]) -> Option<DependencyError> {
+    let is_depends_on_entry = |(one, next): &(&ServiceName, &ServiceName)| {
         services.get(*one).is_some_and(|service| service.depends_on.contains_key(*next))
     };
-    let (service, dependency) = pairs(circle).find(depends)?;
-    let what = format!("these services wait for each other in a cycle: {}", reported(circle));
-    let unfit = RuleError::new(what, "remove one of these dependencies");
+    let (service, dependency) = cycle_edges(cycle).find(is_depends_on_entry)?;
+    let problem = format!("these services wait for each other in a cycle: {}", reported(cycle));
+    let unfit = RuleError::new(problem, "remove one of these dependencies");
     Some(DependencyError { service: service.clone(), dependency: dependency.clone(), unfit })
 }
 
 /// The edges of a cycle: each service with the one that it waits for.
-fn pairs<'a>(circle: &[&'a ServiceName]) -> impl Iterator<Item = (&'a ServiceName, &'a ServiceName)> {
-    circle.iter().copied().zip(circle.iter().copied().cycle().skip(1))
+fn cycle_edges<'a>(cycle: &[&'a ServiceName]) -> impl Iterator<Item = (&'a ServiceName, &'a ServiceName)> {
+    cycle.iter().copied().zip(cycle.iter().copied().cycle().skip(1))
 }
 
 /// Formats a cycle for a message.
-pub fn reported(circle: &[&ServiceName]) -> String {
-    let mut reported: Vec<String> =
-        pairs(circle).take(MAX_TOLD).map(|(one, next)| format!("{one} waits for {next}")).collect();
-    reported.extend((circle.len() > MAX_TOLD).then(|| "and so on".to_owned()));
-    reported.join(", ")
+pub fn reported(cycle: &[&ServiceName]) -> String {
+    let mut parts: Vec<String> =
+        cycle_edges(cycle).take(MAX_TOLD).map(|(one, next)| format!("{one} waits for {next}")).collect();
+    if cycle.len() > MAX_TOLD {
+        parts.push("and so on".to_owned());
+    }
+    parts.join(", ")
+}
+
+/// The state of a service that the depth-first search in [`cycles`] has reached.
+enum Visit {
+    /// It is on the current search path, at this index.
+    OnPath(usize),
+    /// All its dependencies have been visited.
+    Finished,
 }
 
 /// Finds dependency cycles of two or more services, up to a maximum number.
 pub fn cycles<'a>(services: &BTreeMap<&'a ServiceName, &'a ServiceSpec>) -> Vec<Vec<&'a ServiceName>> {
-    // Each service's index on the current search path. `None`: all its dependencies have been visited.
-    let mut seen: BTreeMap<&ServiceName, Option<usize>> = BTreeMap::new();
-    let mut circles = Vec::new();
-    for (&first, &spec) in services {
-        if seen.contains_key(first) {
+    let mut visits: BTreeMap<&ServiceName, Visit> = BTreeMap::new();
+    let mut found = Vec::new();
+    for (&root, &spec) in services {
+        if visits.contains_key(root) {
             continue;
         }
-        seen.insert(first, Some(0));
-        let mut path = vec![(first, spec.comes_after())];
-        while let Some((name, rest)) = path.last_mut() {
+        visits.insert(root, Visit::OnPath(0));
+        let mut path = vec![(root, spec.comes_after())];
+        while let Some((name, unvisited)) = path.last_mut() {
             let name = *name;
-            let Some(next) = rest.next() else {
-                seen.insert(name, None);
+            let Some(next) = unvisited.next() else {
+                visits.insert(name, Visit::Finished);
                 path.pop();
                 continue;
             };
             let Some((&next, &spec)) = services.get_key_value(next) else { continue };
-            match seen.get(next) {
+            match visits.get(next) {
                 None => {
-                    seen.insert(next, Some(path.len()));
+                    visits.insert(next, Visit::OnPath(path.len()));
                     path.push((next, spec.comes_after()));
                 }
-                Some(Some(place)) if next != name && circles.len() < MAX_TOLD => {
-                    circles.push(path.iter().skip(*place).map(|(name, _)| *name).collect());
+                Some(Visit::OnPath(cycle_start)) if next != name && found.len() < MAX_TOLD => {
+                    found.push(path.iter().skip(*cycle_start).map(|(name, _)| *name).collect());
                 }
                 Some(_) => {}
             }
         }
     }
-    circles
+    found
 }
 
 #[cfg(test)]
