@@ -5,7 +5,7 @@
 //! |---|---|
 //! | *source* | a volume, or the host directory of a bind mount |
 //! | *target* | the path in the container at which a source is mounted |
-//! | `keeps_replica` | the replica still exists after the change: it is neither removed with its service nor scaled away |
+//! | `keeps_replica` | the replica still exists after the change: it is not scaled away or removed with its service |
 //!
 //! For example, `db` has its data in the volume `pgdata`, and an edit changes that name to `pg-data`. No service mounts
 //! `pgdata` any more, so the plan warns that its data stays there, and says how to copy it. The target gets a volume
