@@ -80,7 +80,7 @@ pub(crate) async fn resolve_targets(command: &mut Command, options: &ConnectOpti
         changed.targets.extend(owners::stack_users(&client).await?.into_keys().map(|stack| format!("{stack}/")));
     }
     for (stack, warning) in owners::warnings(&client, changed, None).await? {
-        warnings.entry(stack).and_modify(|first| *first = format!("{warning}; {first}")).or_insert(warning);
+        warnings.entry(stack).and_modify(|existing| *existing = format!("{warning}; {existing}")).or_insert(warning);
     }
     if warnings.is_empty() {
         return Ok(true);
@@ -117,8 +117,8 @@ async fn skip_undeployed(command: &mut Command, options: &ConnectOptions) -> Res
         Command::Rm(Rm { targets, stop, force, .. }) => (targets, *stop || *force || is_selected(), false),
         _ => return Ok(true),
     };
-    let is_named = |project: &Outline| targets.iter().any(|name| project.services.contains_key(name));
-    let Some(project) = current_if_readable().filter(is_named) else { return Ok(true) };
+    let has_any_target = |project: &Outline| targets.iter().any(|name| project.services.contains_key(name));
+    let Some(project) = current_if_readable().filter(has_any_target) else { return Ok(true) };
     let (_, listed) = list_services(options).await?;
     let is_known = |name: &str| {
         listed.iter().any(|view| match &view.container {
@@ -263,7 +263,8 @@ async fn qualify(command: &mut Command, options: &ConnectOptions) -> Result<BTre
         return Ok(BTreeMap::new());
     }
     let is_removal = matches!(command, Command::Rm(_));
-    let ((mut names, access), mut warnings) = (targets(command), BTreeMap::new());
+    let (mut names, access) = targets(command);
+    let mut warnings = BTreeMap::new();
     let current = current();
     let is_in_project = !matches!(current, Ok(None));
     // A name with a slash is complete. Outside a project, only Docker's names, such as `shop-web-1`, need translating.
@@ -272,12 +273,9 @@ async fn qualify(command: &mut Command, options: &ConnectOptions) -> Result<BTre
         return Ok(warnings);
     }
     let mut project = Project { outline: current.ok().flatten(), applied_stacks: Vec::new() };
-    let is_in_file = |name: &&mut String| {
-        project.outline.as_ref().is_some_and(|outline| outline.services.contains_key(service_name(name)))
-    };
     let (client, listed) = match list_services(options).await {
         Ok(listed) => listed,
-        Err(error) if names.iter().any(is_in_file) => return Err(error),
+        Err(error) if names.iter().any(|name| is_in_file(&project, service_name(name))) => return Err(error),
         // The command reports this itself, or like `why` explains it.
         Err(_) => return Ok(warnings),
     };
@@ -290,29 +288,67 @@ async fn qualify(command: &mut Command, options: &ConnectOptions) -> Result<BTre
         let (id, _) = ownership::identify_project(&directory).await;
         project.applied_stacks = owners::stacks_of_project(&client, &id).await?;
     }
+    let resolver = NameResolver { project, is_in_project, deployed, containers, access, is_run, is_removal };
     for name in names {
-        let service = service_name(name);
-        let container = containers
-            .iter()
-            .filter_map(|view| view.container.as_ref())
-            .find(|container| container.name.as_str() == *name);
-        let count = deployed.iter().filter(|id| id.name.as_str() == service).count();
-        let is_stack = deployed.iter().any(|id| id.stack.as_str() == *name);
-        if count == 0 && container.is_none() && !is_stack && !is_run {
-            if let Some(full) = names::from_docker_name(name, &deployed)
-                && !is_node(&client, name).await?
-            {
-                *name = full;
-            }
-            continue;
+        if is_run || resolver.is_deployed(name) {
+            resolver.qualify_name(name, &mut warnings)?;
+        } else if let Some(full_name) = names::from_docker_name(name, &resolver.deployed)
+            && !is_node(&client, name).await?
+        {
+            *name = full_name;
         }
-        let meaning = if is_in_project { project.meaning(service, &deployed) } else { Meaning::AsTyped };
-        let is_other_stack = is_stack && project.stack(&deployed) != Some(name.as_str());
-        let is_file_service = project.outline.as_ref().is_some_and(|outline| outline.services.contains_key(service));
-        match (meaning, container) {
+    }
+    Ok(warnings)
+}
+
+fn is_in_file(project: &Project, service: &str) -> bool {
+    project.outline.as_ref().is_some_and(|outline| outline.services.contains_key(service))
+}
+
+/// Resolves the names of one command against the project and what is deployed.
+struct NameResolver {
+    project: Project,
+    is_in_project: bool,
+    /// The services of all stacks, without the plain containers.
+    deployed: Vec<ServiceId>,
+    containers: Vec<ServiceView>,
+    access: Access,
+    is_run: bool,
+    is_removal: bool,
+}
+
+impl NameResolver {
+    fn is_deployed(&self, name: &str) -> bool {
+        self.count_services(service_name(name)) > 0 || self.find_container_id(name).is_some() || self.is_stack(name)
+    }
+
+    fn is_stack(&self, name: &str) -> bool {
+        self.deployed.iter().any(|id| id.stack.as_str() == name)
+    }
+
+    fn count_services(&self, service: &str) -> usize {
+        self.deployed.iter().filter(|id| id.name.as_str() == service).count()
+    }
+
+    fn find_container_id(&self, name: &str) -> Option<String> {
+        let mut containers = self.containers.iter().filter_map(|view| view.container.as_ref());
+        containers.find(|container| container.name.as_str() == name).map(|container| container.id.to_string())
+    }
+
+    /// Rewrites `name` if it is ambiguous. Adds a warning if it means a service of another stack.
+    fn qualify_name(&self, name: &mut String, warnings: &mut BTreeMap<String, String>) -> Result<(), Error> {
+        let Self { ref project, ref deployed, is_in_project, access, is_run, is_removal, .. } = *self;
+        let service = service_name(name);
+        let service_count = self.count_services(service);
+        let container_id = self.find_container_id(name);
+        let is_ambiguous = service_count > 1 || container_id.is_some();
+        let is_stack = self.is_stack(name);
+        let is_other_stack = is_stack && project.stack(deployed) != Some(name.as_str());
+        let meaning = if is_in_project { project.meaning(service, deployed) } else { Meaning::AsTyped };
+        match (meaning, container_id) {
             // `rm -v redis` in a project with that service must not delete the data of a stack named redis.
             (Meaning::AsTyped | Meaning::NotDeployed { .. }, None)
-                if is_other_stack && is_file_service && access == Change && !is_run =>
+                if is_other_stack && is_in_file(project, service) && access == Change && !is_run =>
             {
                 return Err(Error::NotFound(format!(
                     "this project's service {service} is not deployed: run `rctl apply`, or write {name}/ for the stack \
@@ -321,16 +357,17 @@ async fn qualify(command: &mut Command, options: &ConnectOptions) -> Result<BTre
             }
             // `rm` refuses a name that a plain container has too, because a wrong guess cannot be undone.
             (Meaning::Own(_), Some(_)) if is_removal => {}
-            (Meaning::Own(id), _) if count > 1 || container.is_some() => *name = format!("{}/{name}", id.stack),
+            (Meaning::Own(id), _) if is_ambiguous => *name = format!("{}/{name}", id.stack),
             // `run` takes a service that is not deployed from the file.
             (Meaning::NotDeployed { stack, .. }, _) if is_run => *name = format!("{stack}/{name}"),
             (Meaning::NotDeployed { stack, .. }, _) if access == Read && is_selected() => {
                 *name = format!("{stack}/{name}");
             }
             // A plain container has the name. Its ID cannot be mistaken for the other stack's service.
-            (Meaning::NotDeployed { .. }, Some(container)) => *name = container.id.to_string(),
+            (Meaning::NotDeployed { .. }, Some(container_id)) => *name = container_id,
             // The name is also that of the only stack with such a service, as in `redis/redis`, so it stays as typed.
-            (Meaning::NotDeployed { other, .. }, None) if is_stack && count == 1 && other.stack.as_str() == *name => {}
+            (Meaning::NotDeployed { other, .. }, None)
+                if is_stack && service_count == 1 && other.stack.as_str() == *name => {}
             (Meaning::NotDeployed { other, .. }, None) => {
                 return Err(Error::NotFound(format!(
                     "this project's service {service} is not deployed: run `rctl apply`, or name another stack's \
@@ -348,8 +385,8 @@ async fn qualify(command: &mut Command, options: &ConnectOptions) -> Result<BTre
             }
             _ => {}
         }
+        Ok(())
     }
-    Ok(warnings)
 }
 
 /// Includes the plain containers.
