@@ -47,21 +47,15 @@ const MAX_TASKS_SHOWN: usize = 5;
 pub(super) async fn drain(args: Drain, options: &ConnectOptions) -> Result<Outcome, Error> {
     let client = &mut roster_client::control(options).await?;
     let names: BTreeSet<String> = args.nodes.nodes.iter().cloned().collect_set();
-    let services = services(client).await?;
-    let (version, tasks) = begin(client, &names).await?;
-    let spoken = names.iter().cloned().collect::<Vec<_>>().join(", ");
+    let services = list_services(client).await?;
+    let (version, tasks) = start_drain(client, &names).await?;
+    let node_list = names.iter().cloned().collect::<Vec<_>>().join(", ");
     let began = Instant::now();
     if args.detach {
-        for task in &tasks {
-            if task.container.is_some() || services.iter().any(|view| view.id == task.service && runs_once(view)) {
-                anstream::eprintln!("{} stays: {}", full_name(task), clean(&why(task, &services)));
-            } else if let Some(data) = local_data(&services, task) {
-                anstream::eprintln!("{} leaves behind {}", full_name(task), clean(&data));
-            }
-        }
+        warn_of_tasks_and_data_that_stay(&tasks, &services);
         drain_volumes::move_all(options, &names, &services, &args).await?;
         drain_volumes::warn_of_remaining(options, &names, &services).await;
-        write_out(&format!("{spoken}: being drained; `rctl ps --node NODE` shows what is left\n"))?;
+        write_out(&format!("{node_list}: being drained; `rctl ps --node NODE` shows what is left\n"))?;
         return Ok(Outcome::Done);
     }
     if !tasks.is_empty() {
@@ -70,60 +64,62 @@ pub(super) async fn drain(args: Drain, options: &ConnectOptions) -> Result<Outco
     if drain_volumes::move_all(options, &names, &services, &args).await? == Outcome::Detached {
         return Ok(Outcome::Detached);
     }
-    let stopped = tasks.iter().map(|task| task.service.clone()).collect_set();
-    let mut departure = DrainTracker {
-        forced: if args.force { tasks.iter().map(|task| task.id.clone()).collect_set() } else { BTreeSet::new() },
-        leaving: tasks.into_iter().map(|task| ((task.service.clone(), task.slot.clone()), task)).collect_map(),
-        looping: services
-            .iter()
-            .filter(|it| it.assessment.problem == Some(Problem::CrashLooping))
-            .map(|it| it.id.clone())
-            .collect_set(),
-        services,
-        ..DrainTracker::default()
-    };
-    let left = tokio::select! {
-        left = departure.watch(client, options, &names, args.timeout) => left?,
+    let affected_services = tasks.iter().map(|task| task.service.clone()).collect_set();
+    let mut tracker = DrainTracker::new(tasks, services, args.force);
+    let remaining = tokio::select! {
+        remaining = tracker.watch(client, options, &names, args.timeout) => remaining?,
         interrupt = tokio::signal::ctrl_c() => {
             interrupt.map_err(|error| Error::io("cannot listen for Ctrl-C", error))?;
             anstream::eprintln!("Stopped waiting. Draining continues; `rctl ps --node NODE` shows what is left.");
             return Ok(Outcome::Detached);
         }
     };
-    kills::warn(client, version, |service| stopped.contains(service)).await;
-    if left.is_empty() && departure.not_up.is_empty() {
-        write_out(&format!("{spoken}: drained, in {}\n", HumanDuration(began.elapsed())))?;
-        drain_volumes::warn_of_remaining(options, &names, &departure.services).await;
+    kills::warn(client, version, |service| affected_services.contains(service)).await;
+    if remaining.is_empty() && tracker.not_up.is_empty() {
+        write_out(&format!("{node_list}: drained, in {}\n", HumanDuration(began.elapsed())))?;
+        drain_volumes::warn_of_remaining(options, &names, &tracker.services).await;
         return Ok(Outcome::Done);
     }
     let waited = if args.timeout.is_zero() { began.elapsed() } else { began.elapsed().min(args.timeout) };
-    let summary = if left.is_empty() {
-        format!("{spoken}: drained, but not all replicas are up after {}:", HumanDuration(waited))
+    let summary = if remaining.is_empty() {
+        format!("{node_list}: drained, but not all replicas are up after {}:", HumanDuration(waited))
     } else {
-        stays(&left, &departure.services, waited, &names)
+        describe_remaining(&remaining, &tracker.services, waited, &names)
     };
-    let not_up = |task: &Task| {
-        let why = task.status.cause.as_ref().map_or_else(|| lists::state(task), |cause| lists::cause(cause, now()));
-        format!("\n{} has left, but is not up: {}", full_name(task), clean(&why))
-    };
-    Err(Error::NotConverged { summary, details: departure.not_up.iter().take(MAX_TASKS_SHOWN).map(not_up).collect() })
+    let details = tracker.not_up.iter().take(MAX_TASKS_SHOWN).map(describe_not_up).collect();
+    Err(Error::NotConverged { summary, details })
 }
 
-async fn services(client: &Client) -> Result<Vec<ServiceView>, Error> {
+fn warn_of_tasks_and_data_that_stay(tasks: &[Task], services: &[ServiceView]) {
+    for task in tasks {
+        if task.container.is_some() || services.iter().any(|view| view.id == task.service && runs_once(view)) {
+            anstream::eprintln!("{} stays: {}", full_name(task), clean(&explain_remaining(task, services)));
+        } else if let Some(data) = local_data(services, task) {
+            anstream::eprintln!("{} leaves behind {}", full_name(task), clean(&data));
+        }
+    }
+}
+
+fn describe_not_up(task: &Task) -> String {
+    let reason = task.status.cause.as_ref().map_or_else(|| lists::state(task), |cause| lists::cause(cause, now()));
+    format!("\n{} has left, but is not up: {}", full_name(task), clean(&reason))
+}
+
+async fn list_services(client: &Client) -> Result<Vec<ServiceView>, Error> {
     Ok(all(roster_client::services(client, wire::ListServicesRequest::default()).await?.services)?)
 }
 
 /// Returns the version of the first drain, and the tasks that were on the nodes.
 ///
 /// With several nodes, pauses all of them first, so that none receives the tasks that leave another.
-async fn begin(client: &mut Client, names: &BTreeSet<String>) -> Result<(Version, Vec<Task>), Error> {
+async fn start_drain(client: &mut Client, names: &BTreeSet<String>) -> Result<(Version, Vec<Task>), Error> {
     let known = listed(client).await?.nodes;
     let node = |name: &String| known.iter().find(|node| node.id.as_str() == *name).ok_or_else(|| no_such(name));
     let nodes = names.iter().map(node).collect::<Result<Vec<_>, _>>()?;
     for node in nodes.iter().filter(|node| names.len() > 1 && node.availability == Wanted::Active) {
         set(client, node.id.as_str(), Availability::Pause).await?;
     }
-    let tasks = left_on(client, names).await?;
+    let tasks = list_remaining_tasks(client, names).await?;
     let mut first_version = None;
     for name in names {
         first_version.get_or_insert(Version(set(client, name, Availability::Drain).await?));
@@ -141,13 +137,24 @@ struct DrainTracker {
     /// The tasks that `--force` may stop. Their replacements are not among them, because these may restart in place.
     forced: BTreeSet<TaskId>,
     /// The services that were crash-looping when the drain began.
-    looping: BTreeSet<ServiceId>,
+    crash_looping: BTreeSet<ServiceId>,
     /// The lines that `report_waits` has printed, so that a later poll does not repeat them.
     printed: BTreeSet<String>,
     services: Vec<ServiceView>,
 }
 
 impl DrainTracker {
+    fn new(tasks: Vec<Task>, services: Vec<ServiceView>, force: bool) -> Self {
+        let forced = if force { tasks.iter().map(|task| task.id.clone()).collect_set() } else { BTreeSet::new() };
+        let leaving = tasks.into_iter().map(|task| ((task.service.clone(), task.slot.clone()), task)).collect_map();
+        let crash_looping = services
+            .iter()
+            .filter(|view| view.assessment.problem == Some(Problem::CrashLooping))
+            .map(|view| view.id.clone())
+            .collect_set();
+        Self { leaving, forced, crash_looping, services, ..Self::default() }
+    }
+
     /// Polls until the timeout, or until the moved replicas are up and only pinned tasks remain. Returns the tasks that
     /// are still on the nodes.
     async fn watch(
@@ -159,95 +166,84 @@ impl DrainTracker {
     ) -> Result<Vec<Task>, Error> {
         let began = Instant::now();
         loop {
-            let left = left_on(client, nodes).await?;
-            self.services = services(client).await?;
+            let remaining = list_remaining_tasks(client, nodes).await?;
+            self.services = list_services(client).await?;
             force::moves(&self.services, &self.forced, options).await?;
-            let is_moving = self.follow(client, &left).await?;
+            let is_moving = self.report_moves(client, &remaining).await?;
             // If the nodes are empty and all replacements are up, only their `monitor` periods remain. As in an apply,
             // the timeout does not cut these short.
-            let is_settling = left.is_empty() && self.not_up.is_empty();
-            let over = timeout > Duration::ZERO && began.elapsed() >= timeout && !is_settling;
-            if over
-                || !is_moving
-                    && left.iter().all(is_pinned)
-                    && (left.is_empty() || !drain_volumes::is_moving(options, nodes).await?)
-                    // A volume's move may have ended since the tasks were listed.
-                    && left_on(client, nodes).await?.len() == left.len()
-            {
-                return Ok(left);
+            let is_settling = remaining.is_empty() && self.not_up.is_empty();
+            let has_timed_out = timeout > Duration::ZERO && began.elapsed() >= timeout && !is_settling;
+            if has_timed_out || (!is_moving && is_nothing_movable(client, options, nodes, &remaining).await?) {
+                return Ok(remaining);
             }
-            self.report_waits(&left);
+            self.report_waits(&remaining);
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Prints which tasks fit on no other node, and what the services with blocked moves wait for.
-    fn report_waits(&mut self, left: &[Task]) {
+    fn report_waits(&mut self, remaining: &[Task]) {
         let stuck =
-            left.iter().filter(|task| matches!(task.status.cause, Some(Cause::NoNode { .. })) && !is_pinned(task));
-        let stuck = stuck.map(|task| format!("{} stays: {}", full_name(task), why(task, &self.services)));
+            remaining.iter().filter(|task| matches!(task.status.cause, Some(Cause::NoNode { .. })) && !is_pinned(task));
+        let stuck = stuck.map(|task| format!("{} stays: {}", full_name(task), explain_remaining(task, &self.services)));
         let blocked = self
             .services
             .iter()
-            .filter(|view| self.forced.is_empty() && left.iter().any(|task| task.service == view.id));
-        let blocked = blocked
-            .filter_map(|it| Some(format!("{} waits for {}", it.id, it.assessment.blocked_moves.as_ref()?.waits_for)));
+            .filter(|view| self.forced.is_empty() && remaining.iter().any(|task| task.service == view.id));
+        let blocked = blocked.filter_map(|view| {
+            Some(format!("{} waits for {}", view.id, view.assessment.blocked_moves.as_ref()?.waits_for))
+        });
         for line in stuck.chain(blocked).filter(|line| self.printed.insert(line.clone())) {
             anstream::eprintln!("{}", clean(&line));
         }
     }
 
-    /// Reports the new nodes of the replicas that are no longer among `left`. Returns whether any has yet to come up.
-    async fn follow(&mut self, client: &Client, left: &[Task]) -> Result<bool, Error> {
-        let here = left.iter().map(|task| (&task.service, &task.slot)).collect_set();
-        let has_left = |task: &&Task| !here.contains(&(&task.service, &task.slot));
-        let away: Vec<Task> = self.leaving.values().filter(has_left).cloned().collect();
+    /// Reports the new nodes of the replicas that are not among `remaining`. Returns whether any has yet to come up.
+    async fn report_moves(&mut self, client: &Client, remaining: &[Task]) -> Result<bool, Error> {
+        let remaining_slots = remaining.iter().map(|task| (&task.service, &task.slot)).collect_set();
+        let has_left = |task: &&Task| !remaining_slots.contains(&(&task.service, &task.slot));
+        let departed: Vec<Task> = self.leaving.values().filter(has_left).cloned().collect();
         self.not_up.clear();
-        for replicas in away.chunk_by(|one, other| one.service == other.service) {
+        for replicas in departed.chunk_by(|one, other| one.service == other.service) {
             let service = &replicas[0].service;
-            let filter = wire::Filter { service: Some(service.to_string()), ..Default::default() };
-            let request = wire::ListTasksRequest { filter: Some(filter), all: false };
-            let current: Vec<Task> = match roster_client::tasks(client, request).await {
-                Ok(answer) => all(answer.tasks)?,
-                // It was removed meanwhile.
-                Err(status) if status.code() == tonic::Code::NotFound => Vec::new(),
-                Err(status) => return Err(status.into()),
-            };
+            let current = list_current_tasks(client, service).await?;
             let current: BTreeMap<&Slot, &Task> = current.iter().map(|task| (&task.slot, task)).collect_map();
-            for gone in replicas {
-                if let Some(news) = self.outcome(gone, current.get(&gone.slot).copied()) {
-                    anstream::eprintln!("{} {}", full_name(gone), clean(&news));
-                    self.leaving.remove(&(service.clone(), gone.slot.clone()));
+            for old_task in replicas {
+                if let Some(message) = self.outcome(old_task, current.get(&old_task.slot).copied()) {
+                    anstream::eprintln!("{} {}", full_name(old_task), clean(&message));
+                    self.leaving.remove(&(service.clone(), old_task.slot.clone()));
                 }
             }
         }
         Ok(self.leaving.values().any(|task| has_left(&task)))
     }
 
-    /// Says what has become of a replica, or returns `None` until that is clear. `gone` is the task that it had on the
+    /// Says what has become of a replica, or returns `None` until that is clear. `old_task` is its task on the
     /// drained node, and `next` its current one. Adds `next` to `not_up` if the drain must wait for it to come up.
-    fn outcome(&mut self, gone: &Task, next: Option<&Task>) -> Option<String> {
-        let view = self.services.iter().find(|view| view.id == gone.service && !view.stopped);
+    fn outcome(&mut self, old_task: &Task, next: Option<&Task>) -> Option<String> {
+        let view = self.services.iter().find(|view| view.id == old_task.service && !view.stopped);
         // A replica whose task was told to stop will get a new one, unless its service is global or never restarts.
         let is_replaced = |next: &&Task| {
-            next.id != gone.id
-                || !view.is_some_and(runs_once) && next.desired != Desired::Run && matches!(next.slot, Slot::Replica(_))
+            let will_be_replaced =
+                !view.is_some_and(runs_once) && next.desired != Desired::Run && matches!(next.slot, Slot::Replica(_));
+            next.id != old_task.id || will_be_replaced
         };
         let Some((view, next)) = view.zip(next.filter(is_replaced)) else { return Some("has stopped".to_owned()) };
-        let moved = next.node.as_ref().filter(|_| next.id != gone.id).map(|node| {
-            let data = local_data(&self.services, gone).zip(gone.node.as_ref());
-            format!(
-                "moved to {node}{}",
-                data.map(|(data, from)| format!(", and left on {from}: {data}")).unwrap_or_default()
-            )
+        let is_new_task = next.id != old_task.id;
+        let moved = next.node.as_ref().filter(|_| is_new_task).map(|node| {
+            match local_data(&self.services, old_task).zip(old_task.node.as_ref()) {
+                Some((data, old_node)) => format!("moved to {node}, and left on {old_node}: {data}"),
+                None => format!("moved to {node}"),
+            }
         });
         // The drain is not to blame for a replica that was failing already.
-        let was_failing = match gone.status.condition {
-            Some(TaskCondition::Failing) => !next.is_up() || self.looping.contains(&view.id),
-            Some(TaskCondition::Recovering) => self.looping.contains(&view.id),
+        let was_failing = match old_task.status.condition {
+            Some(TaskCondition::Failing) => !next.is_up() || self.crash_looping.contains(&view.id),
+            Some(TaskCondition::Recovering) => self.crash_looping.contains(&view.id),
             _ => false,
         };
-        if next.id != gone.id && was_failing {
+        if is_new_task && was_failing {
             return Some(format!("{}, but was failing already", moved.as_deref().unwrap_or("has left")));
         }
         match next.status.condition {
@@ -263,19 +259,44 @@ impl DrainTracker {
     }
 }
 
-async fn left_on(client: &Client, nodes: &BTreeSet<String>) -> Result<Vec<Task>, Error> {
-    let mut left = Vec::new();
+/// Whether all tasks in `remaining` are pinned, and no move of a volume can change that.
+async fn is_nothing_movable(
+    client: &Client,
+    options: &ConnectOptions,
+    nodes: &BTreeSet<String>,
+    remaining: &[Task],
+) -> Result<bool, Error> {
+    if !remaining.iter().all(is_pinned) || (!remaining.is_empty() && drain_volumes::is_moving(options, nodes).await?) {
+        return Ok(false);
+    }
+    // A volume's move may have ended since the tasks were listed.
+    Ok(list_remaining_tasks(client, nodes).await?.len() == remaining.len())
+}
+
+async fn list_current_tasks(client: &Client, service: &ServiceId) -> Result<Vec<Task>, Error> {
+    let filter = wire::Filter { service: Some(service.to_string()), ..Default::default() };
+    let request = wire::ListTasksRequest { filter: Some(filter), all: false };
+    match roster_client::tasks(client, request).await {
+        Ok(response) => Ok(all(response.tasks)?),
+        // The service was removed meanwhile.
+        Err(status) if status.code() == tonic::Code::NotFound => Ok(Vec::new()),
+        Err(status) => Err(status.into()),
+    }
+}
+
+async fn list_remaining_tasks(client: &Client, nodes: &BTreeSet<String>) -> Result<Vec<Task>, Error> {
+    let mut remaining = Vec::new();
     for node in nodes {
         let filter = wire::Filter { node: Some(node.clone()), ..Default::default() };
         // A task that already has a replacement no longer holds its slot, but may still run here.
         let request = wire::ListTasksRequest { filter: Some(filter), all: true };
         let tasks: Vec<Task> = all(roster_client::tasks(client, request).await?.tasks)?;
         // A plain container that was never started is listed as New.
-        left.extend(
+        remaining.extend(
             tasks.into_iter().filter(|task| !task.status.state.is_terminal() && task.status.state != TaskState::New),
         );
     }
-    Ok(left)
+    Ok(remaining)
 }
 
 /// Includes the stack, because several stacks may have a `db.1`.
@@ -298,16 +319,21 @@ fn task_count(count: usize) -> String {
 }
 
 /// The error message for the tasks that are still on the nodes when the command stops waiting.
-fn stays(left: &[Task], services: &[ServiceView], waited: Duration, nodes: &BTreeSet<String>) -> String {
-    let is = if left.len() == 1 { "is" } else { "are" };
-    let mut out = format!("{} {is} still there after {}:\n", task_count(left.len()), HumanDuration(waited));
-    for task in left.iter().take(MAX_TASKS_SHOWN) {
+fn describe_remaining(
+    remaining: &[Task],
+    services: &[ServiceView],
+    waited: Duration,
+    nodes: &BTreeSet<String>,
+) -> String {
+    let is = if remaining.len() == 1 { "is" } else { "are" };
+    let mut out = format!("{} {is} still there after {}:\n", task_count(remaining.len()), HumanDuration(waited));
+    for task in remaining.iter().take(MAX_TASKS_SHOWN) {
         let node = task.node.as_ref().map(ToString::to_string).unwrap_or_default();
-        let why = why(task, services);
+        let why = explain_remaining(task, services);
         let _ = writeln!(out, "  {} ({}) on {node}: {}", full_name(task), task.id, clean(&why));
     }
-    if left.len() > MAX_TASKS_SHOWN {
-        let _ = writeln!(out, "  and {} more: `rctl ps --node NODE` lists them", left.len() - MAX_TASKS_SHOWN);
+    if remaining.len() > MAX_TASKS_SHOWN {
+        let _ = writeln!(out, "  and {} more: `rctl ps --node NODE` lists them", remaining.len() - MAX_TASKS_SHOWN);
     }
     let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
     let nodes = nodes.join(" ");
@@ -319,6 +345,6 @@ fn stays(left: &[Task], services: &[ServiceView], waited: Duration, nodes: &BTre
     out
 }
 
-fn why(task: &Task, services: &[ServiceView]) -> String {
+fn explain_remaining(task: &Task, services: &[ServiceView]) -> String {
     explain_wait(task, services, |cause| lists::cause(cause, now()))
 }
