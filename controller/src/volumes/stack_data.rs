@@ -31,10 +31,16 @@ use crate::{
 
 /// An item, with the replicas that mount it. A replica that shares another's namespaces is entered as that other
 /// replica, because both must run on one node, and so their items belong to one group.
-#[derive(Default)]
-struct Found<'a> {
+struct MountedItem<'a> {
     item: wire::DataItem,
     replicas: BTreeSet<(&'a ServiceName, Slot)>,
+}
+
+/// A replica, with the node that has its data.
+struct PlacedReplica<'a> {
+    service: &'a Service,
+    slot: Slot,
+    node: NodeId,
 }
 
 struct Stack<'a> {
@@ -65,13 +71,13 @@ pub(crate) async fn list_by_node(
     let services = state.services.values().map(Arc::as_ref);
     let services = services.filter(|it| it.id.stack == *name && it.is_applied() && !it.removing).collect();
     let stack = Stack { state, broker, name, services };
-    let mut found = Vec::new();
+    let mut items = Vec::new();
     for volume in state.volumes.values() {
-        found.extend(stack.named_volume(volume));
+        items.extend(stack.list_named_volume(volume));
     }
-    found.extend(stack.anonymous_volumes().await?);
-    found.extend(stack.host_paths().await?);
-    Ok(grouped(found))
+    items.extend(stack.list_anonymous_volumes().await?);
+    items.extend(stack.list_host_paths().await?);
+    Ok(assign_groups(items))
 }
 
 /// The item of a volume on a node, without its mounts.
@@ -90,7 +96,11 @@ fn node_obstacle(state: &ClusterState, node: &NodeId) -> Option<String> {
     (!state.node_is_ready(node)).then(|| format!("its node {node} is unreachable"))
 }
 
-impl<'a> Found<'a> {
+impl<'a> MountedItem<'a> {
+    fn new(item: wire::DataItem) -> Self {
+        Self { item, replicas: BTreeSet::new() }
+    }
+
     /// Records that the service's replicas in `slots` mount the item. `target` is the path in the container, or `None`
     /// if they mount only a part of the item, or if the image declares the volume.
     fn add_mount(&mut self, service: &'a Service, slots: impl IntoIterator<Item = Slot>, target: Option<&Path>) {
@@ -103,9 +113,29 @@ impl<'a> Found<'a> {
         self.replicas.extend(slots.into_iter().map(|slot| (partner, slot)));
     }
 
-    fn is_tied_to(&self, other: &Self) -> bool {
-        let node = |found: &Self| found.item.location.as_ref().map(|location| location.node.clone());
+    fn has_common_replica_and_node(&self, other: &Self) -> bool {
+        let node = |mounted: &Self| mounted.item.location.as_ref().map(|location| location.node.clone());
         !self.replicas.is_disjoint(&other.replicas) && node(self) == node(other)
+    }
+}
+
+impl PlacedReplica<'_> {
+    /// Whether each volume was written to, from the state and the node's `report` (`None` if the node is unreachable).
+    fn collect_anonymous_volumes(&self, report: Option<&BTreeMap<VolumeName, bool>>) -> BTreeMap<VolumeName, bool> {
+        let prefix = VolumeName::prefix_of_replica(&self.service.id, &self.slot);
+        let mut volumes = report.cloned().unwrap_or_default();
+        for (name, record) in &self.service.anonymous_volumes {
+            if let Some(is_written) = record.nodes.get(&self.node) {
+                *volumes.entry(name.clone()).or_default() |= is_written;
+            }
+        }
+        volumes.retain(|name, _| name.as_str().starts_with(&prefix));
+        if volumes.is_empty() && self.service.has_anonymous_volumes() && report.is_none() {
+            // The node is unreachable, and the state has no records of the replica's volumes. One item, named after
+            // their common prefix, stands for them, so that their obstacle is reported.
+            volumes.extend(VolumeName::new(prefix).ok().map(|name| (name, true)));
+        }
+        volumes
     }
 }
 
@@ -126,143 +156,151 @@ impl<'a> Stack<'a> {
         self.slots(service).into_iter().filter(is_here).collect()
     }
 
-    /// One item for each node that has the volume, if the stack declares it or writes to it.
-    fn named_volume(&self, volume: &Volume) -> Vec<Found<'a>> {
-        let (name, is_own) = (&volume.name, volume.stack.as_ref() == Some(self.name));
-        let writes = |service: &&Service| service.spec.task.writable_volumes().any(|it| it.matches(name));
-        let is_memory = volume.spec.file_system.as_ref().is_some_and(|mounted| mounted.kind == "tmpfs");
+    fn is_stack_data(&self, volume: &Volume) -> bool {
+        let file_system = volume.spec.file_system.as_ref();
+        let is_tmpfs = file_system.is_some_and(|mounted| mounted.kind == "tmpfs");
+        let is_own_local_volume = volume.stack.as_ref() == Some(self.name) && file_system.is_none();
+        let writes = |service: &&Service| service.spec.task.writable_volumes().any(|it| it.matches(&volume.name));
         let is_written = self.services.iter().any(writes);
-        if volume.removing || is_memory || !is_written && (!is_own || volume.spec.file_system.is_some()) {
+        !volume.removing && !is_tmpfs && (is_written || is_own_local_volume)
+    }
+
+    /// One item for each node that has the volume, if the stack declares it or writes to it.
+    fn list_named_volume(&self, volume: &Volume) -> Vec<MountedItem<'a>> {
+        if !self.is_stack_data(volume) {
             return Vec::new();
         }
         if volume.spec.file_system.is_some() {
-            let location = Some(wire::DataLocation { volume: name.to_string(), ..Default::default() });
+            let location = Some(wire::DataLocation { volume: volume.name.to_string(), ..Default::default() });
             let obstacle = "it has `driver_opts`, so Roster does not store its files; `rctl volume export` reads them";
             let item = wire::DataItem { location, obstacle: Some(obstacle.to_owned()), ..Default::default() };
-            return vec![Found { item, ..Found::default() }];
+            return vec![MountedItem::new(item)];
         }
-        let (project_source, mut all) = (volume.spec.project_source(), Vec::new());
+        volume.all_nodes().into_iter().map(|node| self.describe_named_volume(volume, node)).collect()
+    }
+
+    fn describe_named_volume(&self, volume: &Volume, node: &NodeId) -> MountedItem<'a> {
+        let project_source = volume.spec.project_source();
         let root = project_source.map(|_| Path::new(STORED_ENTRY));
-        for node in volume.all_nodes() {
-            let item = wire::DataItem {
-                is_per_node: volume.per_node.contains(node) || volume.nodes.len() > 1,
-                project_source: project_source.map(str::to_owned),
-                ..volume_item(self.state, name, node)
-            };
-            let mut found = Found { item, ..Found::default() };
-            for &service in &self.services {
-                for mount in &service.spec.task.mounts {
-                    if let Mount::Volume { name: Some(mounted), target, subpath, .. } = mount
-                        && mounted.matches(name)
-                    {
-                        let slots = match mounted.replica_of(name) {
-                            Some(number) => vec![Slot::Replica(number)],
-                            None => self.slots_on(service, node),
-                        };
-                        found.add_mount(service, slots, (subpath.as_deref() == root).then_some(target.as_path()));
-                    }
+        let mut mounted = MountedItem::new(wire::DataItem {
+            is_per_node: volume.per_node.contains(node) || volume.nodes.len() > 1,
+            project_source: project_source.map(str::to_owned),
+            ..volume_item(self.state, &volume.name, node)
+        });
+        for &service in &self.services {
+            for mount in &service.spec.task.mounts {
+                if let Mount::Volume { name: Some(name), target, subpath, .. } = mount
+                    && name.matches(&volume.name)
+                {
+                    let slots = match name.replica_of(&volume.name) {
+                        Some(number) => vec![Slot::Replica(number)],
+                        None => self.slots_on(service, node),
+                    };
+                    let is_whole_volume = subpath.as_deref() == root;
+                    mounted.add_mount(service, slots, is_whole_volume.then_some(target.as_path()));
                 }
             }
-            all.push(found);
         }
-        all
+        mounted
+    }
+
+    /// The replicas that have a last node.
+    fn locate_replicas(&self) -> Vec<PlacedReplica<'a>> {
+        let mut replicas = Vec::new();
+        for &service in &self.services {
+            for slot in self.slots(service) {
+                let node = match &slot {
+                    Slot::Node(node) => Some(node.clone()),
+                    Slot::Replica(_) => self.state.last_node(service, &slot).cloned(),
+                };
+                replicas.extend(node.map(|node| PlacedReplica { service, slot, node }));
+            }
+        }
+        replicas
     }
 
     /// One item for each anonymous volume on its replica's last node. The nodes are asked for their volumes, because
     /// the state learns of a first write only later, and has no records for global services.
-    async fn anonymous_volumes(&self) -> Result<Vec<Found<'a>>, NodeRequestError> {
-        let (state, mut replicas) = (self.state, Vec::new());
-        for &service in &self.services {
-            for slot in self.slots(service) {
-                let node = match &slot {
-                    Slot::Node(node) => Some(node),
-                    Slot::Replica(_) => state.last_node(service, &slot),
-                };
-                replicas.extend(node.cloned().map(|node| (service, slot.clone(), node)));
-            }
-        }
-        let nodes = replicas.iter().map(|(_, _, node)| node).collect_set();
-        let nodes = Vec::from_iter(nodes.into_iter().filter(|node| node_obstacle(state, node).is_none()));
+    async fn list_anonymous_volumes(&self) -> Result<Vec<MountedItem<'a>>, NodeRequestError> {
+        let replicas = self.locate_replicas();
+        let nodes = replicas.iter().map(|replica| &replica.node).collect_set();
+        let reachable = Vec::from_iter(nodes.into_iter().filter(|node| node_obstacle(self.state, node).is_none()));
         let prefixes = Vec::from_iter(self.services.iter().map(|service| VolumeName::prefix_of_service(&service.id)));
-        let requests = nodes.iter().map(|node| survey::written_volumes(self.broker, node, prefixes.clone()));
+        let requests = reachable.iter().map(|node| survey::written_volumes(self.broker, node, prefixes.clone()));
         let reports = try_join_all(Vec::from_iter(requests)).await?;
-        let reports: BTreeMap<_, _> = nodes.into_iter().zip(reports).collect_map();
-        let mut all = Vec::new();
-        for (service, slot, node) in &replicas {
-            let prefix = VolumeName::prefix_of_replica(&service.id, slot);
-            let mut volumes = reports.get(node).cloned().unwrap_or_default();
-            for (name, record) in &service.anonymous_volumes {
-                if let Some(is_written) = record.nodes.get(node) {
-                    *volumes.entry(name.clone()).or_default() |= is_written;
-                }
-            }
-            volumes.retain(|name, _| name.as_str().starts_with(&prefix));
-            if volumes.is_empty() && service.has_anonymous_volumes() && !reports.contains_key(node) {
-                // The node is unreachable, and the state has no records of the replica's volumes. One item, named after
-                // their common prefix, stands for them, so that their obstacle is reported.
-                volumes.extend(VolumeName::new(prefix).ok().map(|name| (name, true)));
-            }
-            for (name, is_written) in volumes {
+        let reports: BTreeMap<_, _> = reachable.into_iter().zip(reports).collect_map();
+        let mut items = Vec::new();
+        for replica in &replicas {
+            let PlacedReplica { service, slot, node } = replica;
+            let report = reports.get(node);
+            for (name, is_written) in replica.collect_anonymous_volumes(report) {
                 let is_per_node = matches!(slot, Slot::Node(_));
                 // A backup skips a volume that was never written only if it is scratch or its node is unreachable. Any
                 // other empty volume is included, so that a restore undoes the writes that come later.
-                let is_unwritten =
-                    !is_written && (service.is_scratch_volume(&name, slot) || !reports.contains_key(node));
-                let item = wire::DataItem { is_per_node, is_unwritten, ..volume_item(state, &name, node) };
+                let is_unwritten = !is_written && (service.is_scratch_volume(&name, slot) || report.is_none());
+                let item = wire::DataItem { is_per_node, is_unwritten, ..volume_item(self.state, &name, node) };
                 let mut targets = service.spec.task.mounts.iter().map(Mount::target);
                 let target = targets.find(|target| VolumeName::of_replica(&service.id, slot, target) == name);
-                let mut found = Found { item, ..Found::default() };
-                found.add_mount(service, [slot.clone()], target);
-                all.push(found);
+                let mut mounted = MountedItem::new(item);
+                mounted.add_mount(service, [slot.clone()], target);
+                items.push(mounted);
             }
         }
-        Ok(all)
+        Ok(items)
     }
 
     /// The nodes on which the service's replicas have used the source last.
-    fn holders(&self, service: &'a Service, source: &Path) -> Vec<(Slot, NodeId)> {
-        let holder = |slot: Slot| match &slot {
-            Slot::Node(node) => Some((slot.clone(), node.clone())),
-            Slot::Replica(_) => Some((slot.clone(), self.state.holder_of(service, Some(&slot), source)?.clone())),
+    fn find_holders(&self, service: &'a Service, source: &Path) -> Vec<PlacedReplica<'a>> {
+        let locate = |slot: Slot| {
+            let node = match &slot {
+                Slot::Node(node) => node.clone(),
+                Slot::Replica(_) => self.state.holder_of(service, Some(&slot), source)?.clone(),
+            };
+            Some(PlacedReplica { service, slot, node })
         };
-        self.slots(service).into_iter().filter_map(holder).collect()
+        self.slots(service).into_iter().filter_map(locate).collect()
     }
 
     /// One item for each source of a writable bind mount, on each node where a replica has last used it.
-    async fn host_paths(&self) -> Result<Vec<Found<'a>>, NodeRequestError> {
-        let mut places: BTreeMap<&Path, BTreeSet<NodeId>> = BTreeMap::new();
+    async fn list_host_paths(&self) -> Result<Vec<MountedItem<'a>>, NodeRequestError> {
+        let mut nodes_by_path: BTreeMap<&Path, BTreeSet<NodeId>> = BTreeMap::new();
         for &service in &self.services {
             for source in service.spec.task.writable_sources() {
-                places.entry(source).or_default().extend(self.holders(service, source).into_iter().map(|it| it.1));
+                let nodes = self.find_holders(service, source).into_iter().map(|holder| holder.node);
+                nodes_by_path.entry(source).or_default().extend(nodes);
             }
         }
-        let mut all = Vec::new();
-        for (path, nodes) in &places {
+        let mut items = Vec::new();
+        for (path, nodes) in &nodes_by_path {
             for node in nodes {
-                let Some(item) = self.host_path(path, node).await? else { continue };
-                let mut found =
-                    Found { item: wire::DataItem { is_per_node: nodes.len() > 1, ..item }, ..Found::default() };
-                for &service in &self.services {
-                    for mount in &service.spec.task.mounts {
-                        if let Mount::Bind { source, target, .. } = mount
-                            && source.starts_with(path)
-                        {
-                            let holders = self.holders(service, source).into_iter();
-                            let slots = Vec::from_iter(holders.filter(|it| it.1 == *node).map(|it| it.0));
-                            if !slots.is_empty() {
-                                found.add_mount(service, slots, (source == path).then_some(target.as_path()));
-                            }
-                        }
+                let Some(item) = self.describe_host_path(path, node).await? else { continue };
+                let mut mounted = MountedItem::new(wire::DataItem { is_per_node: nodes.len() > 1, ..item });
+                self.add_bind_mounts(&mut mounted, path, node);
+                items.push(mounted);
+            }
+        }
+        Ok(items)
+    }
+
+    /// Records the replicas on `node` that mount `path` or a path below it.
+    fn add_bind_mounts(&self, mounted: &mut MountedItem<'a>, path: &Path, node: &NodeId) {
+        for &service in &self.services {
+            for mount in &service.spec.task.mounts {
+                if let Mount::Bind { source, target, .. } = mount
+                    && source.starts_with(path)
+                {
+                    let on_node = self.find_holders(service, source).into_iter().filter(|holder| holder.node == *node);
+                    let slots = Vec::from_iter(on_node.map(|holder| holder.slot));
+                    if !slots.is_empty() {
+                        mounted.add_mount(service, slots, (source == path).then_some(target.as_path()));
                     }
                 }
-                all.push(found);
             }
         }
-        Ok(all)
     }
 
     /// `None` for a socket or a device.
-    async fn host_path(&self, path: &Path, node: &NodeId) -> Result<Option<wire::DataItem>, NodeRequestError> {
+    async fn describe_host_path(&self, path: &Path, node: &NodeId) -> Result<Option<wire::DataItem>, NodeRequestError> {
         let host_path = path.display().to_string();
         let location =
             wire::DataLocation { host_path: host_path.clone(), node: node.to_string(), ..Default::default() };
@@ -304,15 +342,15 @@ pub(crate) async fn inspect_path(
 
 /// Numbers the groups: two items get the same number if a replica mounts both on one node, or if other items connect
 /// them in this way.
-fn grouped(found: Vec<Found<'_>>) -> Vec<wire::DataItem> {
-    let mut groups: Vec<u32> = (0..).take(found.len()).collect();
-    for (index, one) in found.iter().enumerate() {
-        for (earlier, other) in found[..index].iter().enumerate() {
-            let (kept, merged) = (groups[earlier], groups[index]);
-            if kept != merged && one.is_tied_to(other) {
+fn assign_groups(items: Vec<MountedItem<'_>>) -> Vec<wire::DataItem> {
+    let mut groups: Vec<u32> = (0..).take(items.len()).collect();
+    for (index, item) in items.iter().enumerate() {
+        for (earlier_index, earlier) in items[..index].iter().enumerate() {
+            let (kept, merged) = (groups[earlier_index], groups[index]);
+            if kept != merged && item.has_common_replica_and_node(earlier) {
                 groups.iter_mut().filter(|group| **group == merged).for_each(|group| *group = kept);
             }
         }
     }
-    found.into_iter().zip(groups).map(|(found, group)| wire::DataItem { group, ..found.item }).collect()
+    items.into_iter().zip(groups).map(|(mounted, group)| wire::DataItem { group, ..mounted.item }).collect()
 }
