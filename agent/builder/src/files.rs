@@ -1,8 +1,8 @@
 //! Steps that change files without running anything: COPY, ADD, WORKDIR.
 //!
 //! Such a step mounts the stage's layers so far, `below`, as an overlay file system, and changes the files through that
-//! mount. The overlay's upper directory becomes the new layer. `work` is the step's temporary directory, and `place` a
-//! mount point in it. A step returns its layer, if it needs one, and whether it was cached.
+//! mount. The overlay's upper directory becomes the new layer. `work` is the step's temporary directory, which contains
+//! `mount_point`. A step returns its layer, if it needs one, and whether it was cached.
 //!
 //! The cache key of a COPY has the content of its sources instead of their origin. For example, `COPY go.mod .` stays
 //! cached after an edit of `main.go`, although the build context is then a different one.
@@ -18,7 +18,7 @@ use roster_agent_containers::linux::containers::kept::merged;
 use roster_agent_image::{BuiltLayer, Digest};
 use roster_dockerfile::{CopyStep, Ignore, Source};
 use roster_util::task::{blocking, blocking_in_place};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{
     archive,
@@ -38,6 +38,12 @@ const HEREDOC_MODE: u32 = 0o644;
 const FETCHED_MODE: u32 = 0o600;
 /// Maximum number of files and directories that the sources of one step may match.
 const MAX_SOURCES: usize = 1_000_000;
+
+struct SourcesByKind {
+    paths: Vec<String>,
+    urls: Vec<String>,
+    repositories: Vec<Repository>,
+}
 
 impl Build {
     pub(super) async fn files(&self, source: &Source) -> Result<Files, BuildError> {
@@ -64,19 +70,9 @@ impl Build {
         below: &[BuiltLayer],
         no_cache: bool,
     ) -> Result<(Option<BuiltLayer>, bool), BuildError> {
-        let (mut addresses, mut paths, mut repositories) = (Vec::new(), Vec::new(), Vec::new());
-        let checksum = step.checksum.as_deref();
-        for source in &step.sources {
-            match if step.adds { AddSource::parse(source)? } else { AddSource::Path(source.clone()) } {
-                AddSource::Path(path) => paths.push(path),
-                AddSource::Web(address) => addresses.push(address),
-                AddSource::Git(git) => {
-                    repositories.push(Repository::find(&git, checksum, step.keep_git_dir, &self.caller).await?);
-                }
-            }
-        }
+        let SourcesByKind { paths, urls, repositories } = self.classify_sources(step).await?;
         let work = self.work_dir()?;
-        let fetched = fetch::all(&addresses, checksum, &work).await?;
+        let fetched = fetch::all(&urls, step.checksum.as_deref(), &work).await?;
         let files = if paths.is_empty() { None } else { Some(self.files(&step.from).await?) };
         let exclude = Ignore::of(&step.exclude)?;
         let has_only_paths = paths.len() == step.sources.len();
@@ -92,28 +88,15 @@ impl Build {
         if step.target_may_be_file
             && has_only_paths
             && (hidden_symlink.is_some() || !self.has_directory(below, &step.target, &work)?)
+            && matches_single_file(files.as_ref(), &step, &work)?
         {
-            let is_file = |tree: &Tree, path: &Path| {
-                let directory = tree.existing_directory(path).map_err(BuildError::io("read the sources"))?;
-                Ok(directory.is_none() && archive_at(tree, path, &step)?.is_none())
-            };
-            if test_sources(files.as_ref(), &step, &work, is_file)? == [true] {
-                step.target.pop();
-            }
+            step.target.pop();
         }
-        let content = self.content(&step, files.as_ref(), &exclude, &work)?;
-        // The key has the options of the step, without those that only select the sources: `content` covers them.
-        let output = CopyStep { from: Source::Context, sources: Vec::new(), exclude: Vec::new(), ..step.clone() };
-        let arrived: Vec<_> = fetched.iter().map(|file| (&file.name, file.digest.to_string())).collect();
-        let commits: Vec<_> = repositories.iter().map(|repository| json!([repository.key(), step.exclude])).collect();
-        let mut key = json!(["copy", output, content.map(|digest| digest.to_string()), arrived, commits]);
+        let content = self.content_digest(&step, files.as_ref(), &exclude, &work)?;
+        let mut key = copy_key(&step, content, &fetched, &repositories);
         // Older agents ignored these options, so their layers must not be reused. Other steps keep their keys.
-        let is_archive = |tree: &Tree, path: &Path| Ok(archive_at(tree, path, &step)?.is_some());
-        if (step.unpack == Some(true) && !fetched.is_empty())
-            || (step.adds
-                && step.chown.is_some()
-                && test_sources(files.as_ref(), &step, &work, is_archive)?.contains(&true))
-        {
+        let unpacks_downloads = step.unpack == Some(true) && !fetched.is_empty();
+        if unpacks_downloads || (step.adds && step.chown.is_some() && matches_archive(files.as_ref(), &step, &work)?) {
             key = json!(["archive", key]);
         }
         // Older agents gave the directories of these steps other modes and owners.
@@ -133,17 +116,32 @@ impl Build {
             trees.push(repository.fetch(work.join(format!("git-{number}")), &self.caller).await?);
         }
         let sources = Sources { files, fetched, trees };
-        self.write(key, below, work, move |to, place| {
+        self.create_layer(key, below, work, move |to, mount_point| {
             if let Some(path) = hidden_symlink {
                 to.remove_file(&path).map_err(BuildError::file("replace", path.display()))?;
             }
-            copy(&step, &sources, &exclude, to, place)
+            copy(&step, &sources, &exclude, to, mount_point)
         })
         .await
     }
 
+    async fn classify_sources(&self, step: &CopyStep) -> Result<SourcesByKind, BuildError> {
+        let (mut urls, mut paths, mut repositories) = (Vec::new(), Vec::new(), Vec::new());
+        let checksum = step.checksum.as_deref();
+        for source in &step.sources {
+            match if step.adds { AddSource::parse(source)? } else { AddSource::Path(source.clone()) } {
+                AddSource::Path(path) => paths.push(path),
+                AddSource::Web(url) => urls.push(url),
+                AddSource::Git(git) => {
+                    repositories.push(Repository::find(&git, checksum, step.keep_git_dir, &self.caller).await?);
+                }
+            }
+        }
+        Ok(SourcesByKind { paths, urls, repositories })
+    }
+
     /// Returns the content digest of the sources. It is cached, so the same files are hashed only once.
-    fn content(
+    fn content_digest(
         &self,
         step: &CopyStep,
         files: Option<&Files>,
@@ -164,7 +162,7 @@ impl Build {
         }
         let found = blocking_in_place(|| {
             let tree = files.open(work).map_err(BuildError::io("open the sources"))?;
-            let paths: Vec<PathBuf> = sources(&tree, step)?.into_iter().map(|(path, _)| path).collect();
+            let paths: Vec<PathBuf> = find_sources(&tree, step)?.into_iter().map(|(path, _)| path).collect();
             content::digest(files, &tree, &paths, exclude, step.parents).map_err(BuildError::io("read the sources"))
         })?;
         self.building.remember_content(key, found);
@@ -204,7 +202,7 @@ impl Build {
         }
         let (path, user) = (PathBuf::from(path), user.to_owned());
         let key = json!(["directory", path, user]);
-        self.layer(key, below, no_cache, work, move |to, _| {
+        self.get_or_create_layer(key, below, no_cache, work, move |to, _| {
             let owner = if user.is_empty() { Owner { uid: 0, gid: 0 } } else { find_owner(to, &user)? };
             to.directory(&path, owner).map(drop).map_err(BuildError::file("create", path.display()))
         })
@@ -212,9 +210,9 @@ impl Build {
     }
 
     /// Returns the cached layer for `key`, or creates it by applying `change`.
-    async fn layer(
+    async fn get_or_create_layer(
         &self,
-        key: serde_json::Value,
+        key: Value,
         below: &[BuiltLayer],
         no_cache: bool,
         work: PathBuf,
@@ -223,31 +221,31 @@ impl Build {
         let key = self.key(key, below);
         match self.known(key, no_cache) {
             Some(known) => Ok((Some(known), true)),
-            None => self.write(key, below, work, change).await,
+            None => self.create_layer(key, below, work, change).await,
         }
     }
 
     /// Creates a layer from what `change` does to the files of `below`, and caches it under `key`.
-    async fn write(
+    async fn create_layer(
         &self,
         key: Digest,
         below: &[BuiltLayer],
         work: PathBuf,
         change: impl FnOnce(&Tree, &Path) -> Result<(), BuildError> + Send + 'static,
     ) -> Result<(Option<BuiltLayer>, bool), BuildError> {
-        let _turn = self.builder.turns.acquire().await.expect("the semaphore is never closed");
+        let _permit = self.builder.turns.acquire().await.expect("the semaphore is never closed");
         let layers: Vec<PathBuf> = below.iter().rev().map(|layer| self.building.path(layer)).collect();
-        let (upper, place) = (work.join("upper"), work.join("place"));
+        let (upper, mount_point) = (work.join("upper"), work.join("place"));
         let changed = {
             let upper = upper.clone();
             blocking(move || {
-                let cannot = BuildError::io("write a layer");
-                for dir in [&upper, &work.join("work"), &place] {
-                    fs::create_dir(dir).map_err(cannot)?;
+                let to_error = BuildError::io("write a layer");
+                for dir in [&upper, &work.join("work"), &mount_point] {
+                    fs::create_dir(dir).map_err(to_error)?;
                 }
-                let lower = with_empty(&layers, &work).map_err(cannot)?;
-                let root = merged(&lower, Some((&upper, &work.join("work"))), &place).map_err(cannot)?;
-                change(&Tree::of(root), &place)
+                let lower = with_empty(&layers, &work).map_err(to_error)?;
+                let root = merged(&lower, Some((&upper, &work.join("work"))), &mount_point).map_err(to_error)?;
+                change(&Tree::of(root), &mount_point)
             })
         };
         changed.await?;
@@ -255,7 +253,7 @@ impl Build {
     }
 
     /// The cache key: a digest of everything that a step depends on.
-    pub(super) fn key(&self, step: serde_json::Value, below: &[BuiltLayer]) -> Digest {
+    pub(super) fn key(&self, step: Value, below: &[BuiltLayer]) -> Digest {
         let below = below.last().map(|layer| layer.chain.to_string());
         Digest::of(json!([step, below, self.epoch]).to_string().as_bytes())
     }
@@ -285,45 +283,56 @@ impl Build {
     }
 }
 
+/// The key has the options of the step, without those that only select the sources: `content` covers them.
+fn copy_key(step: &CopyStep, content: Option<Digest>, fetched: &[Fetched], repositories: &[Repository]) -> Value {
+    let options = CopyStep { from: Source::Context, sources: Vec::new(), exclude: Vec::new(), ..step.clone() };
+    let downloads: Vec<_> = fetched.iter().map(|file| (&file.name, file.digest.to_string())).collect();
+    let commits: Vec<_> = repositories.iter().map(|repository| json!([repository.key(), step.exclude])).collect();
+    json!(["copy", options, content.map(|digest| digest.to_string()), downloads, commits])
+}
+
 fn find_owner(tree: &Tree, name: &str) -> Result<Owner, BuildError> {
     tree.owner(name).map_err(|error| BuildError::Owner(error.into()))
 }
 
 /// Appends empty directories, because overlayfs requires lower layers even if the image has none.
 fn with_empty(layers: &[PathBuf], work: &Path) -> io::Result<Vec<PathBuf>> {
-    let nothing = [work.join("nothing"), work.join("nothing2")];
-    nothing.iter().try_for_each(fs::create_dir_all)?;
-    Ok(layers.iter().cloned().chain(nothing).collect())
+    let empty_dirs = [work.join("nothing"), work.join("nothing2")];
+    empty_dirs.iter().try_for_each(fs::create_dir_all)?;
+    Ok(layers.iter().cloned().chain(empty_dirs).collect())
 }
 
 /// Returns each matching path with the number of leading directories that `--parents` strips: those before `/./`. For
 /// example, that is 1 for `src/./app/main.c`, which is copied to `app/main.c` below the target.
-fn sources(tree: &Tree, step: &CopyStep) -> Result<Vec<(PathBuf, usize)>, BuildError> {
-    let (mut all, exclude) = (Vec::new(), Ignore::of(&step.exclude)?);
+fn find_sources(tree: &Tree, step: &CopyStep) -> Result<Vec<(PathBuf, usize)>, BuildError> {
+    let exclude = Ignore::of(&step.exclude)?;
+    let mut matched = Vec::new();
     for source in &step.sources {
-        let cannot = &BuildError::file("look up", source);
-        let found = tree.matching(source, step.parents).map_err(cannot)?;
+        let to_error = &BuildError::file("look up", source);
+        let found = tree.matching(source, step.parents).map_err(to_error)?;
         let is_pattern = source.contains(['*', '?', '[']);
         // A wildcard pattern may match nothing.
         if found.is_empty() && !is_pattern {
             return Err(BuildError::MissingSource { path: source.clone(), from: step.from.clone() });
         }
-        let left_out = source.split_once("/./").map_or("", |(before, _)| before);
-        let left_out = left_out.split('/').filter(|name| !matches!(*name, "" | ".")).count();
+        let stripped_prefix = source.split_once("/./").map_or("", |(before, _)| before);
+        let stripped_count = stripped_prefix.split('/').filter(|name| !matches!(*name, "" | ".")).count();
         for path in found {
             // Exclude patterns match the path that the file will have below the target.
-            let skipped = if step.parents { 1 + left_out } else { path.iter().count() - 1 };
+            let skipped = if step.parents { 1 + stripped_count } else { path.iter().count() - 1 };
             let copied: PathBuf = path.iter().skip(skipped).collect();
             let is_excluded = is_pattern
                 && exclude.excludes_path(&copied.to_string_lossy())
-                && (step.parents || tree.existing_directory(&path).map_err(cannot)?.is_none());
-            all.extend((!is_excluded).then_some((path, left_out)));
+                && (step.parents || tree.existing_directory(&path).map_err(to_error)?.is_none());
+            if !is_excluded {
+                matched.push((path, stripped_count));
+            }
         }
-        if all.len() > MAX_SOURCES {
+        if matched.len() > MAX_SOURCES {
             return Err(BuildError::TooManySources { limit: MAX_SOURCES });
         }
     }
-    Ok(all)
+    Ok(matched)
 }
 
 /// Opens the source as an archive, if the step unpacks it.
@@ -332,6 +341,20 @@ fn archive_at(tree: &Tree, path: &Path, step: &CopyStep) -> Result<Option<File>,
         return Ok(None);
     }
     archive::open(tree, path).map_err(BuildError::file("read", path.display()))
+}
+
+/// Whether the sources match exactly one path, which is neither a directory nor an archive that the step unpacks.
+fn matches_single_file(files: Option<&Files>, step: &CopyStep, work: &Path) -> Result<bool, BuildError> {
+    let is_file = |tree: &Tree, path: &Path| {
+        let directory = tree.existing_directory(path).map_err(BuildError::io("read the sources"))?;
+        Ok(directory.is_none() && archive_at(tree, path, step)?.is_none())
+    };
+    Ok(test_sources(files, step, work, is_file)? == [true])
+}
+
+fn matches_archive(files: Option<&Files>, step: &CopyStep, work: &Path) -> Result<bool, BuildError> {
+    let is_archive = |tree: &Tree, path: &Path| Ok(archive_at(tree, path, step)?.is_some());
+    Ok(test_sources(files, step, work, is_archive)?.contains(&true))
 }
 
 /// Returns the result of `test` for each matching source.
@@ -344,7 +367,7 @@ fn test_sources(
     let Some(files) = files else { return Ok(Vec::new()) };
     blocking_in_place(|| {
         let tree = files.open(work).map_err(BuildError::io("open the sources"))?;
-        sources(&tree, step)?.iter().map(|(path, _)| test(&tree, path)).collect()
+        find_sources(&tree, step)?.iter().map(|(path, _)| test(&tree, path)).collect()
     })
 }
 
@@ -356,59 +379,75 @@ struct Sources {
     trees: Vec<Tree>,
 }
 
-fn copy(step: &CopyStep, from: &Sources, exclude: &Ignore, to: &Tree, place: &Path) -> Result<(), BuildError> {
+fn copy(step: &CopyStep, from: &Sources, exclude: &Ignore, to: &Tree, mount_point: &Path) -> Result<(), BuildError> {
     let owner = step.chown.as_ref().map(|owner| find_owner(to, owner)).transpose()?;
     let mode = step.chmod.as_deref().map(Chmod::parse).transpose()?;
     let copying = Copying { to, owner, mode, exclude };
-    let cannot = |what: &str| {
-        let what = what.to_owned();
-        move |source| BuildError::Copy { what, target: step.target.clone(), source }
-    };
     if let Some(files) = &from.files {
-        let tree = files.open(place).map_err(cannot("files"))?;
-        let paths = sources(&tree, step)?;
-        let mut target = step.target.clone();
-        if paths.len() > 1 && !target.ends_with('/') {
-            target.push('/');
-        }
-        for (path, left_out) in paths {
-            let shown = path.display().to_string();
-            let target = match step.parents {
-                true => {
-                    let kept: PathBuf = path.iter().skip(1 + left_out).collect();
-                    let found = tree.find(&path, true).map_err(|errno| cannot(&shown)(errno.into()))?;
-                    // For a directory, only its contents are copied.
-                    let is_directory = super::tree::is_dir(&found).map_err(cannot(&shown))?;
-                    let above = if is_directory { &kept } else { kept.parent().unwrap_or(Path::new("")) };
-                    let base: PathBuf = path.iter().take(1 + left_out).collect();
-                    copying.create_parents(&tree, &base, above, Path::new(&target)).map_err(cannot(&shown))?;
-                    format!("{target}/{}/", above.display())
-                }
-                false => target.clone(),
-            };
-            match archive_at(&tree, &path, step)? {
-                Some(file) => archive::unpack(&file, to, &target, owner).map_err(cannot(&shown))?,
-                None => copying.copy(&tree, &path, &target).map_err(cannot(&shown))?,
-            }
-        }
+        copy_paths(step, files, &copying, mount_point)?;
     }
     for (name, content) in &step.files {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let looks = (HEREDOC_MODE, i64::try_from(now.as_secs()).unwrap_or(0));
-        copying.write(content.as_bytes(), name, &step.target, looks).map_err(cannot(name))?;
+        let mode_and_mtime = (HEREDOC_MODE, i64::try_from(now.as_secs()).unwrap_or(0));
+        copying.write(content.as_bytes(), name, &step.target, mode_and_mtime).map_err(copy_error(step, name))?;
     }
     for Fetched { name, path, modified, .. } in &from.fetched {
         if step.unpack == Some(true)
-            && let Some(file) = File::open(path).and_then(archive::only_archive).map_err(cannot(name))?
+            && let Some(file) = File::open(path).and_then(archive::only_archive).map_err(copy_error(step, name))?
         {
-            archive::unpack(&file, to, &step.target, owner).map_err(cannot(name))?;
+            archive::unpack(&file, to, &step.target, owner).map_err(copy_error(step, name))?;
             continue;
         }
-        let file = File::open(path).map_err(cannot(name))?;
-        copying.write(file, name, &step.target, (FETCHED_MODE, *modified)).map_err(cannot(name))?;
+        let file = File::open(path).map_err(copy_error(step, name))?;
+        copying.write(file, name, &step.target, (FETCHED_MODE, *modified)).map_err(copy_error(step, name))?;
     }
     for tree in &from.trees {
-        copying.copy(tree, Path::new("/"), &step.target).map_err(cannot("the repository"))?;
+        copying.copy(tree, Path::new("/"), &step.target).map_err(copy_error(step, "the repository"))?;
     }
     Ok(())
+}
+
+/// Copies the sources that are paths in the build context, in a stage or in an image.
+fn copy_paths(step: &CopyStep, files: &Files, copying: &Copying<'_>, mount_point: &Path) -> Result<(), BuildError> {
+    let tree = files.open(mount_point).map_err(copy_error(step, "files"))?;
+    let paths = find_sources(&tree, step)?;
+    let mut target = step.target.clone();
+    if paths.len() > 1 && !target.ends_with('/') {
+        target.push('/');
+    }
+    for (path, stripped_count) in paths {
+        let name = path.display().to_string();
+        let target = match step.parents {
+            true => create_parents(copying, &tree, &path, stripped_count, &target).map_err(copy_error(step, &name))?,
+            false => target.clone(),
+        };
+        let copied = match archive_at(&tree, &path, step)? {
+            Some(file) => archive::unpack(&file, copying.to, &target, copying.owner),
+            None => copying.copy(&tree, &path, &target),
+        };
+        copied.map_err(copy_error(step, &name))?;
+    }
+    Ok(())
+}
+
+/// For `--parents`: creates the directories of `path` below `target`, and returns the one to copy `path` into.
+fn create_parents(
+    copying: &Copying<'_>,
+    tree: &Tree,
+    path: &Path,
+    stripped_count: usize,
+    target: &str,
+) -> io::Result<String> {
+    let kept: PathBuf = path.iter().skip(1 + stripped_count).collect();
+    let found = tree.find(path, true)?;
+    // For a directory, only its contents are copied.
+    let is_directory = super::tree::is_dir(&found)?;
+    let parents = if is_directory { kept.as_path() } else { kept.parent().unwrap_or(Path::new("")) };
+    let base: PathBuf = path.iter().take(1 + stripped_count).collect();
+    copying.create_parents(tree, &base, parents, Path::new(target))?;
+    Ok(format!("{target}/{}/", parents.display()))
+}
+
+fn copy_error(step: &CopyStep, what: &str) -> impl FnOnce(io::Error) -> BuildError {
+    move |source| BuildError::Copy { what: what.to_owned(), target: step.target.clone(), source }
 }
