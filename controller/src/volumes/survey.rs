@@ -109,94 +109,115 @@ pub(crate) fn listed(node: &NodeId, answers: Vec<Answer>) -> Vec<NodeVolume> {
 
 /// Finds existing data on the nodes for the volumes and bind mounts that the stack is about to place.
 pub(crate) async fn of_stack(broker: &Arc<Broker>, state: &ClusterState, stack: &StackSpec) -> DataInventory {
-    let unplaced = |(name, spec): (_, &ServiceSpec)| {
-        let id = ServiceId::new(stack.name.clone(), Clone::clone(name));
-        let holder = |source| state.last_user_of(state.services.get(&id)?, source);
-        let unused = spec.owned_sources().filter(|source| holder(source).is_none());
-        let unused = unused.map(|source| (source, Usage::Owned { holder: None }));
-        let sources = unused.chain(read_sources(spec));
-        sources.map(|(source, usage)| ((id.clone(), source.to_owned()), usage)).collect::<Vec<_>>()
-    };
-    let sources: Sources = stack.services.iter().flat_map(unplaced).collect_map();
-    let (found, directories, restored) = tokio::join!(
-        unrecorded(broker, state, stack),
+    let sources = collect_unplaced_sources(state, stack);
+    let (unrecorded, at_sources, restored) = tokio::join!(
+        find_unrecorded_volumes(broker, state, stack),
         directories(broker, state, &sources),
-        restored(broker, state, stack)
+        find_restored_volumes(broker, state, stack)
     );
-    DataInventory { directories: directories.directories, restored, ..found }
+    DataInventory { directories: at_sources.directories, restored, ..unrecorded }
+}
+
+/// The stack's owned sources that have no holder yet, and the project files that its services only read.
+fn collect_unplaced_sources(state: &ClusterState, stack: &StackSpec) -> Sources {
+    let mut sources = Vec::new();
+    for (name, spec) in &stack.services {
+        let id = ServiceId::new(stack.name.clone(), name.clone());
+        let service = state.services.get(&id);
+        let has_holder = |source: &Path| service.is_some_and(|service| state.last_user_of(service, source).is_some());
+        let unused = spec.owned_sources().filter(|source| !has_holder(source));
+        let unused = unused.map(|source| (source, Usage::Owned { holder: None }));
+        for (source, usage) in unused.chain(read_sources(spec)) {
+            sources.push(((id.clone(), source.to_owned()), usage));
+        }
+    }
+    sources.into_iter().collect_map()
+}
+
+/// Sends a `listing` request to the Ready nodes, and returns the volumes of those that respond.
+async fn list_on_ready_nodes(broker: &Arc<Broker>, state: &ClusterState, query: Query) -> Vec<NodeVolume> {
+    let query_node = async |node: NodeId| Some(listed(&node, query_briefly(broker, &node, query.clone()).await?));
+    let responses = join_all(ready(state).into_iter().map(query_node)).await;
+    responses.into_iter().flatten().flatten().collect()
 }
 
 /// The anonymous volumes that were restored for services which do not exist yet.
-async fn restored(broker: &Arc<Broker>, state: &ClusterState, stack: &StackSpec) -> BTreeMap<VolumeName, NodeId> {
+async fn find_restored_volumes(
+    broker: &Arc<Broker>,
+    state: &ClusterState,
+    stack: &StackSpec,
+) -> BTreeMap<VolumeName, NodeId> {
     let ids = stack.services.keys().map(|name| ServiceId::new(stack.name.clone(), name.clone()));
-    let new: Vec<ServiceId> = ids.filter(|id| state.services.get(id).is_none_or(|it| it.removing)).collect();
-    if new.is_empty() {
+    let new_services: Vec<ServiceId> = ids.filter(|id| state.services.get(id).is_none_or(|it| it.removing)).collect();
+    if new_services.is_empty() {
         return BTreeMap::new();
     }
-    let query_node = async |node: NodeId| Some(listed(&node, query_briefly(broker, &node, listing([], false)).await?));
-    let nodes = ready(state).into_iter();
-    let mut found: Vec<NodeVolume> = join_all(nodes.map(query_node)).await.into_iter().flatten().flatten().collect();
-    found.retain(|it| it.labels.contains_key(RESTORED_LABEL) && it.name.possible_owners().any(|id| new.contains(&id)));
-    found.into_iter().map(|volume| (volume.name, volume.node)).collect_map()
+    let mut volumes = list_on_ready_nodes(broker, state, listing([], false)).await;
+    volumes.retain(|volume| {
+        let is_restored = volume.labels.contains_key(RESTORED_LABEL);
+        is_restored && volume.name.possible_owners().any(|id| new_services.contains(&id))
+    });
+    volumes.into_iter().map(|volume| (volume.name, volume.node)).collect_map()
 }
 
 /// Finds directories on the nodes for those of the stack's local volumes that have no node in the state. Data that a
 /// move has left behind, or that was abandoned, does not count, although it may still have the volume's name.
-async fn unrecorded(broker: &Arc<Broker>, state: &ClusterState, stack: &StackSpec) -> DataInventory {
+async fn find_unrecorded_volumes(broker: &Arc<Broker>, state: &ClusterState, stack: &StackSpec) -> DataInventory {
     let has_no_node = |name: &&VolumeName| match state.volumes.get(*name) {
         Some(volume) => volume.spec.file_system.is_none() && volume.all_nodes().is_empty(),
         None => stack.volumes.get(*name).is_some_and(|spec| spec.file_system.is_none()),
     };
     let names: Vec<&VolumeName> = stack.volumes.keys().filter(has_no_node).collect();
-    let mut found = DataInventory::default();
+    let mut inventory = DataInventory::default();
     if names.is_empty() {
-        return found;
+        return inventory;
     }
     // A template stands for names that only the nodes know.
-    let query =
-        if names.iter().any(|name| name.is_template()) { listing([], false) } else { listing(names.clone(), false) };
-    let query_node = async |node: NodeId| Some(listed(&node, query_briefly(broker, &node, query.clone()).await?));
-    for here in join_all(ready(state).into_iter().map(query_node)).await.into_iter().flatten().flatten() {
-        let is_wanted = names.iter().any(|name| name.matches(&here.name))
-            && state.volumes.get(&here.name).is_none_or(|volume| volume.all_nodes().is_empty());
-        let has_moved = state.copies_of(&here.name).any(|copy| copy.node == here.node && !copy.is_renamed);
-        if is_wanted && !has_moved && !state.abandoned.contains_key(&(here.node.clone(), here.name.clone())) {
-            found.volumes.entry(here.name).or_default().insert(here.node, here.epoch);
+    let has_template = names.iter().any(|name| name.is_template());
+    let query = if has_template { listing([], false) } else { listing(names.clone(), false) };
+    for on_disk in list_on_ready_nodes(broker, state, query).await {
+        let is_wanted = names.iter().any(|name| name.matches(&on_disk.name))
+            && state.volumes.get(&on_disk.name).is_none_or(|volume| volume.all_nodes().is_empty());
+        let has_moved = state.copies_of(&on_disk.name).any(|copy| copy.node == on_disk.node && !copy.is_renamed);
+        let is_abandoned = state.abandoned.contains_key(&(on_disk.node.clone(), on_disk.name.clone()));
+        if is_wanted && !has_moved && !is_abandoned {
+            inventory.volumes.entry(on_disk.name).or_default().insert(on_disk.node, on_disk.epoch);
         }
     }
-    found
+    inventory
 }
 
 /// Asks the nodes what they have at these sources, and returns the new record of each source whose record changes.
 pub(crate) async fn directories(broker: &Arc<Broker>, state: &ClusterState, sources: &Sources) -> DataInventory {
-    let mut found = DataInventory::default();
+    let mut inventory = DataInventory::default();
     let paths: BTreeSet<String> = sources.keys().map(|(_, source)| source.display().to_string()).collect_set();
     let responses = query_paths(broker, state, paths.into_iter().collect()).await;
-    let identities = responses.iter().map(|(answers, node)| (node.clone(), identities(answers))).collect_map();
-    let answers = Vec::from_iter(responses.into_iter().map(|(answers, node)| (presences(answers), node)));
+    let identities = responses.iter().map(|(answers, node)| (node.clone(), collect_identities(answers))).collect_map();
+    let presences_by_node = Vec::from_iter(responses.into_iter().map(|(answers, node)| (node, presences(answers))));
     for ((id, source), usage) in sources {
         let presence = |listed: &BTreeMap<PathBuf, Presence>| listed.get(source).copied().unwrap_or(Presence::Files);
-        let answers = answers.iter().map(|(listed, node)| (node.clone(), presence(listed))).collect_map();
-        let before = state.services.get(id).and_then(|service| service.directories.get(source));
-        let known = before.cloned().unwrap_or_default();
-        let next = match usage {
-            Usage::Owned { holder } => known.updated(holder.as_ref(), &answers),
+        let at_source = presences_by_node.iter().map(|(node, listed)| (node.clone(), presence(listed))).collect_map();
+        let stored = state.services.get(id).and_then(|service| service.directories.get(source));
+        let record = stored.cloned().unwrap_or_default();
+        let updated = match usage {
+            Usage::Owned { holder } => record.updated(holder.as_ref(), &at_source),
             Usage::SingleWriter { holder } => {
-                known.updated_for_single_writer(holder, &answers, nodes_sharing(&identities, holder, source).as_ref())
+                let sharing_nodes = nodes_sharing(&identities, holder, source);
+                record.updated_for_single_writer(holder, &at_source, sharing_nodes.as_ref())
             }
-            Usage::Read => known.updated_for_reader(&answers),
+            Usage::Read => record.updated_for_reader(&at_source),
         };
-        if before != Some(&next) {
-            found.directories.entry(id.clone()).or_default().insert(source.clone(), next);
+        if stored != Some(&updated) {
+            inventory.directories.entry(id.clone()).or_default().insert(source.clone(), updated);
         }
     }
-    found
+    inventory
 }
 
 /// What one node has at each path that exists.
 type Identities = BTreeMap<PathBuf, wire::FileIdentity>;
 
-fn identities(answers: &[Answer]) -> Identities {
+fn collect_identities(answers: &[Answer]) -> Identities {
     let mut identities = BTreeMap::new();
     for answer in answers {
         if let Answer::Identities(listed) = answer {
@@ -247,18 +268,14 @@ pub(crate) async fn created(broker: &Arc<Broker>, state: &ClusterState, mut path
 
 /// The paths that a container on any node has had as a writable bind mount, and that now have files.
 pub(crate) async fn mounted_writable(broker: &Arc<Broker>, state: &ClusterState, paths: Vec<String>) -> Vec<String> {
-    if paths.is_empty() {
-        return Vec::new();
-    }
-    let query = Query::Missing(wire::PathList { paths });
-    let query_node = async |node: NodeId| query_briefly(broker, &node, query.clone()).await;
-    let mut found = BTreeSet::new();
-    for answer in join_all(ready(state).into_iter().map(query_node)).await.into_iter().flatten().flatten() {
+    let responses = query_paths(broker, state, paths).await;
+    let mut mounted = BTreeSet::new();
+    for answer in responses.into_iter().flat_map(|(answers, _)| answers) {
         if let Answer::MountedWritable(list) = answer {
-            found.extend(list.paths);
+            mounted.extend(list.paths);
         }
     }
-    found.into_iter().collect()
+    mounted.into_iter().collect()
 }
 
 /// What each node that responds has at these paths.
