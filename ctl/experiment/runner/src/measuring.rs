@@ -25,9 +25,9 @@ use roster_model::units::HumanDuration;
 use tokio::time::sleep;
 
 use crate::{
-    generators::{Generators, Level},
+    generators::{Generators, Level, Measured},
     progress::Progress,
-    usage::Sampler,
+    usage::{Counts, Sampler},
 };
 
 const MIN_WARM_UP: Duration = Duration::from_millis(500);
@@ -63,6 +63,12 @@ pub struct Findings {
     pub remarks: Vec<String>,
 }
 
+struct StepMeasurement {
+    step: Step,
+    responses: Responses,
+    remarks: Vec<String>,
+}
+
 impl Measuring<'_> {
     /// Finds the highest throughput that meets the limit.
     pub async fn capacity(&mut self) -> Result<(), Error> {
@@ -77,10 +83,10 @@ impl Measuring<'_> {
             }
             let (responses, verdict) = match trial {
                 Trial::Users(count, length) => {
-                    self.unrecorded(&Level::Users { count, think: Duration::ZERO }, length).await?
+                    self.send_warm_up(&Level::Users { count, think: Duration::ZERO }, length).await?
                 }
-                Trial::WarmUp(rate, length) => self.unrecorded(&Level::Rate(rate), length).await?,
-                Trial::Step(rate, length) => self.conclusive_step(&Level::Rate(rate), length, None).await?,
+                Trial::WarmUp(rate, length) => self.send_warm_up(&Level::Rate(rate), length).await?,
+                Trial::Step(rate, length) => self.measure_until_conclusive(&Level::Rate(rate), length, None).await?,
             };
             search.record(&responses, verdict);
         }
@@ -95,21 +101,21 @@ impl Measuring<'_> {
     pub async fn levels(&mut self, levels: &[Level]) -> Result<(), Error> {
         self.check_urls().await?;
         for (index, level) in levels.iter().enumerate() {
-            self.conclusive_step(level, self.pace.step, Some(self.pace.step_warm_up(index == 0))).await?;
+            self.measure_until_conclusive(level, self.pace.step, Some(self.pace.step_warm_up(index == 0))).await?;
         }
         Ok(())
     }
 
     /// Measures one step with stages or faults. It cannot be repeated: it has changed the stack.
     pub async fn timeline(&mut self, level: &Level, length: Duration) -> Result<(), Error> {
-        let (step, _, remarks) = self.step(level, length, None, 0).await?;
+        let StepMeasurement { step, remarks, .. } = self.measure_step(level, length, None, 0).await?;
         self.found.steps.push(step);
-        self.note(remarks);
+        self.add_remarks(remarks);
         Ok(())
     }
 
     /// Measures a step, again if the generator's lateness may have made it miss the limit. Records the last try.
-    async fn conclusive_step(
+    async fn measure_until_conclusive(
         &mut self,
         level: &Level,
         length: Duration,
@@ -117,26 +123,27 @@ impl Measuring<'_> {
     ) -> Result<(Responses, TrialResult), Error> {
         let mut tries = 1;
         loop {
-            self.recover().await?;
-            let (mut step, mut responses, mut remarks) = self.step(level, length, warm_up, tries).await?;
-            self.recovery = Recovery::after(&responses);
+            let mut measurement = self.recover_and_measure(level, length, warm_up, tries).await?;
+            let has_warm_up = warm_up.is_some_and(|time| !time.is_zero());
             // An overloaded service never reaches a steady state. Requests queue behind those of the warm-up and time
             // out, which hides how many it can serve. So the step is measured again without a warm-up, and still counts
             // as overloaded.
-            if step.overloaded && responses.has_timeouts() && warm_up.is_some_and(|time| !time.is_zero()) {
-                self.recover().await?;
-                (step, responses, remarks) = self.step(level, length, None, tries).await?;
-                self.recovery = Recovery::after(&responses);
-                (step.overloaded, step.inconclusive, step.warm_up) = (true, false, Some(0));
+            if measurement.step.overloaded && measurement.responses.has_timeouts() && has_warm_up {
+                measurement = self.recover_and_measure(level, length, None, tries).await?;
+                let step = &mut measurement.step;
+                step.overloaded = true;
+                step.inconclusive = false;
+                step.warm_up = Some(0);
                 step.held = step.held.map(|_| false);
             }
+            let StepMeasurement { step, responses, remarks } = measurement;
             if !step.inconclusive || tries == TRIES {
                 let verdict = match step.held {
                     Some(true) => TrialResult::Passed,
                     _ if step.inconclusive => TrialResult::Inconclusive,
                     _ => TrialResult::Missed,
                 };
-                self.note(remarks);
+                self.add_remarks(remarks);
                 self.found.steps.push(step);
                 return Ok((responses, verdict));
             }
@@ -144,8 +151,21 @@ impl Measuring<'_> {
         }
     }
 
+    async fn recover_and_measure(
+        &mut self,
+        level: &Level,
+        length: Duration,
+        warm_up: Option<Duration>,
+        attempt: u32,
+    ) -> Result<StepMeasurement, Error> {
+        self.recover().await?;
+        let measurement = self.measure_step(level, length, warm_up, attempt).await?;
+        self.recovery = Recovery::after(&measurement.responses);
+        Ok(measurement)
+    }
+
     /// Sends a part of the warm-up.
-    async fn unrecorded(&mut self, level: &Level, length: Duration) -> Result<(Responses, TrialResult), Error> {
+    async fn send_warm_up(&mut self, level: &Level, length: Duration) -> Result<(Responses, TrialResult), Error> {
         self.progress.now(&format!("warming up: {level}"));
         let measured = self.generators.send(level, length, self.seed(0)).await?;
         self.recovery = Recovery::after(&measured.responses);
@@ -167,23 +187,24 @@ impl Measuring<'_> {
         let remark =
             format!("single requests still failed {} after step {}", HumanDuration(timeout), self.found.steps.len());
         self.progress.warn(&remark);
-        self.note(vec![remark]);
+        self.add_remarks(vec![remark]);
         Ok(false)
     }
 
-    /// Measures one step, and returns it with its responses and the remarks on it. With `warm_up`, it measures the
-    /// steady state: the load begins that much earlier, and its number of requests is random.
-    async fn step(
+    /// Measures one step. With `warm_up`, it measures the steady state: the load begins that much earlier, and its
+    /// number of requests is random.
+    async fn measure_step(
         &self,
         level: &Level,
         length: Duration,
         warm_up: Option<Duration>,
         attempt: u32,
-    ) -> Result<(Step, Responses, Vec<String>), Error> {
+    ) -> Result<StepMeasurement, Error> {
         let number = self.found.steps.len() + 1;
         let again = if attempt > 1 { ", again because the generator was late" } else { "" };
         self.progress.now(&format!("step {number}: {level}{again}"));
-        let (unmeasured, seed) = (warm_up.unwrap_or_default(), self.seed(number));
+        let unmeasured = warm_up.unwrap_or_default();
+        let seed = self.seed(number);
         let load = if warm_up.is_some() { level.with_random_count(unmeasured + length, seed) } else { level.clone() };
         let sending = self.generators.send(&load, unmeasured + length, seed);
         // Sampling ends before the wait for the last responses, which would lower the means.
@@ -193,37 +214,28 @@ impl Measuring<'_> {
         };
         let (whole, (mut usage, mut replicas)) = tokio::try_join!(sending, sampling)?;
         // Only a load that began with empty queues shows how far the responses have fallen behind.
-        let (is_behind, whole_latency) =
-            (whole.responses.is_overloaded(self.generators.timeout()), whole.responses.mean_latency());
+        let is_behind = whole.responses.is_overloaded(self.generators.timeout());
+        let whole_latency = whole.responses.mean_latency();
         let measured = whole.without_warm_up(unmeasured, length);
         // An autoscaler may have ended the overload during the warm-up.
         let is_catching_up = !measured.responses.has_timeouts() && measured.responses.mean_latency() < whole_latency;
-        for counts in replicas.ready.values_mut().chain(replicas.wanted.values_mut()) {
-            counts.resize(length.as_secs().max(1) as usize, None);
-        }
-        for metric in &mut replicas.metrics {
-            metric.values.resize(length.as_secs().max(1) as usize, None);
-        }
+        resize_to_seconds(&mut replicas, length);
         if let Ok(usage) = &mut usage {
             // The built-in generators measure their own thread, in `busy`.
             usage.replicas.retain(|replica| !replica.is_load);
             self.sampler.add_baselines(usage).await;
         }
 
-        let limit = self.experiment.limit.as_ref();
-        // Users who think for long may send nothing.
-        let is_empty = measured.seconds.iter().all(|second| second.sent == 0);
         let overloaded = matches!(level, Level::Rate(_)) && is_behind && !is_catching_up;
-        let held = limit.filter(|_| !is_empty).map(|limit| limit.is_kept(&measured.responses) && !overloaded);
-        let ends = || measured.ends.iter().map(|(_, end)| end);
-        let inconclusive = held == Some(false)
-            && limit.is_some_and(|limit| ends().any(|end| limit.may_be_missed_by(&measured.responses, end)));
+        let held = self.has_held(&measured, overloaded);
+        let inconclusive = held == Some(false) && self.is_generator_possible_cause(&measured);
         // Latency includes lateness, so a step that met its limit needs no warning.
         let warning = measured
             .warning()
             .filter(|_| inconclusive || held.is_none())
             .map(|warning| format!("at {level}, {warning}"));
-        let unread = usage.as_ref().err().map(|error| format!("the resource usage of a step is not known: {error}"));
+        let usage_warning =
+            usage.as_ref().err().map(|error| format!("the resource usage of a step is not known: {error}"));
         let throughput = measured.responses.throughput();
         let (rate, users, stages) = match level {
             Level::Rate(rate) => (*rate, None, Vec::new()),
@@ -231,21 +243,21 @@ impl Measuring<'_> {
             Level::Stages { stages, think: Some(_) } => (throughput, Some(Stage::peak(stages) as u32), stages.clone()),
             Level::Stages { stages, think: None } => (Stage::peak(stages), None, stages.clone()),
         };
-        let (late, busy) = ends().fold((0, 0.0), |(late, busy), end| (end.late.max(late), end.busy.max(busy)));
-        let (begun, seconds, usage) = (measured.begun, measured.seconds, usage.unwrap_or_default());
+        let late = measured.ends.iter().map(|(_, end)| end.late).fold(0, u64::max);
+        let busy = measured.ends.iter().map(|(_, end)| end.busy).fold(0.0, f64::max);
         let step = Step {
             rate,
             users,
             stages,
-            begun,
-            seconds,
+            begun: measured.begun,
+            seconds: measured.seconds,
             warm_up: warm_up.as_ref().map(Duration::as_secs),
             in_flight: measured.in_flight,
             held,
             inconclusive,
             late,
             busy,
-            usage,
+            usage: usage.unwrap_or_default(),
             throughput: Some(throughput),
             completions: measured.completions,
             overloaded,
@@ -255,10 +267,24 @@ impl Measuring<'_> {
             max_replicas: self.sampler.max_replicas(),
             service_metrics: replicas.metrics,
         };
-        Ok((step, measured.responses, warning.into_iter().chain(unread).collect()))
+        let remarks = warning.into_iter().chain(usage_warning).collect();
+        Ok(StepMeasurement { step, responses: measured.responses, remarks })
     }
 
-    fn note(&mut self, remarks: Vec<String>) {
+    /// `None` if the experiment has no limit, or if nothing was sent, as by users who think for long.
+    fn has_held(&self, measured: &Measured, overloaded: bool) -> Option<bool> {
+        let limit = self.experiment.limit.as_ref()?;
+        let has_requests = measured.seconds.iter().any(|second| second.sent != 0);
+        has_requests.then(|| limit.is_kept(&measured.responses) && !overloaded)
+    }
+
+    /// Whether a late or saturated generator may be the reason for a missed limit.
+    fn is_generator_possible_cause(&self, measured: &Measured) -> bool {
+        let Some(limit) = &self.experiment.limit else { return false };
+        measured.ends.iter().any(|(_, end)| limit.may_be_missed_by(&measured.responses, end))
+    }
+
+    fn add_remarks(&mut self, remarks: Vec<String>) {
         for remark in remarks {
             if !self.found.remarks.contains(&remark) {
                 self.found.remarks.push(remark);
@@ -293,7 +319,7 @@ impl Measuring<'_> {
             _ => !matches!(level, Level::Users { count: 0, .. }),
         };
         if length > MIN_WARM_UP && sends_any {
-            self.unrecorded(&level, length).await?;
+            self.send_warm_up(&level, length).await?;
             self.recover().await?;
         }
         Ok(())
@@ -302,6 +328,17 @@ impl Measuring<'_> {
     /// The seed for the intervals between requests: different for each step, but the same when the run is repeated.
     fn seed(&self, step: usize) -> u64 {
         self.experiment.seed.wrapping_add(u64::from(self.arrivals) << 32).wrapping_add((step as u64) << 16)
+    }
+}
+
+/// Gives each series one value for each second of `length`.
+fn resize_to_seconds(counts: &mut Counts, length: Duration) {
+    let seconds = length.as_secs().max(1) as usize;
+    for series in counts.ready.values_mut().chain(counts.wanted.values_mut()) {
+        series.resize(seconds, None);
+    }
+    for metric in &mut counts.metrics {
+        metric.values.resize(seconds, None);
     }
 }
 
