@@ -46,46 +46,57 @@ pub(super) async fn begin(
 ) -> Result<wire::VolumeMove, Status> {
     let state = api.cluster.read();
     let name = VolumeName::new(request.name.as_str()).map_err(invalid_id)?;
-    let wanted = request.to.as_deref().map(|node| resolve_node(&state, node)).transpose()?;
-    let is_same = |moved: &&Arc<VolumeMove>| !request.revert && wanted.as_ref().is_none_or(|to| *to == moved.to);
-    if let Some(moved) = state.move_of(&name).filter(is_same) {
+    let target = request.to.as_deref().map(|node| resolve_node(&state, node)).transpose()?;
+    let is_requested_move =
+        |moved: &&Arc<VolumeMove>| !request.revert && target.as_ref().is_none_or(|to| *to == moved.to);
+    if let Some(moved) = state.move_of(&name).filter(is_requested_move) {
         if request.force && !request.dry_run {
             api.volume_moves.force(moved.id).await?;
         }
         return Ok(view(api, &state, moved));
     }
-    let mut options = options(&request)?;
-    let (described, command) = if request.revert {
+    let options = parse_options(&request)?;
+    let (description, command) = if request.revert {
         let purpose = if request.dry_run { Purpose::DryRun } else { Purpose::Revert };
         revert(api, &state, &name, options, purpose).await?
     } else {
-        let group = movable(&state, &name).map_err(refused)?;
-        let to = group.target(wanted.as_ref()).map_err(refused)?;
-        let sizes = survey::send_query(&api.broker, group.node, survey::listing(&group.volumes, true)).await?;
-        options.bytes = survey::listed(group.node, sizes).iter().filter_map(|volume| volume.bytes).sum();
-        let mut described = wire::VolumeMove {
-            bytes: options.bytes,
-            has_anonymous_data: may_have_anonymous_data(&state, &group.volumes),
-            ..described(&group, &to)
-        };
-        if !request.force
-            && let Some(what) = group.waits_for(&api.cluster.clock(&state))
-        {
-            described.warnings.push(format!("the move waits for {what}; --force overrides that"));
-        }
-        (described, Command::BeginMove { volumes: group.volumes, to, options })
+        prepare_move(api, &state, &name, target.as_ref(), options, request.force).await?
     };
     if request.dry_run {
-        return Ok(described);
+        return Ok(description);
     }
     let id = api.cluster.change_for(requester, command).await?.version;
     if request.force {
         api.volume_moves.force(id).await?;
     }
-    Ok(wire::VolumeMove { id: id.0, phase: Phase::Copying.into(), ..described })
+    Ok(wire::VolumeMove { id: id.0, phase: Phase::Copying.into(), ..description })
 }
 
-fn options(request: &wire::MoveVolumeRequest) -> Result<MoveOptions, Status> {
+/// Describes the move of the volume's group, and returns the command that begins it.
+async fn prepare_move(
+    api: &VolumesApi,
+    state: &ClusterState,
+    name: &VolumeName,
+    target: Option<&NodeId>,
+    mut options: MoveOptions,
+    is_forced: bool,
+) -> Result<(wire::VolumeMove, Command), Status> {
+    let group = find_movable_group(state, name).map_err(refused)?;
+    let to = group.target(target).map_err(refused)?;
+    let sizes = survey::send_query(&api.broker, group.node, survey::listing(&group.volumes, true)).await?;
+    options.bytes = survey::listed(group.node, sizes).iter().filter_map(|volume| volume.bytes).sum();
+    let mut description = wire::VolumeMove {
+        bytes: options.bytes,
+        has_anonymous_data: may_have_anonymous_data(state, &group.volumes),
+        ..describe_move(&group, &to)
+    };
+    if !is_forced && let Some(what) = group.waits_for(&api.cluster.clock(state)) {
+        description.warnings.push(format!("the move waits for {what}; --force overrides that"));
+    }
+    Ok((description, Command::BeginMove { volumes: group.volumes, to, options }))
+}
+
+fn parse_options(request: &wire::MoveVolumeRequest) -> Result<MoveOptions, Status> {
     if request.bits_per_second.is_some_and(|rate| rate < MIN_BITS_PER_SECOND) {
         return Err(Status::invalid_argument("the rate is too low: use at least 1mbit"));
     }
@@ -103,12 +114,12 @@ fn options(request: &wire::MoveVolumeRequest) -> Result<MoveOptions, Status> {
     })
 }
 
-fn cannot(volume: &VolumeName, why: impl Into<String>) -> CommandError {
+fn cannot_move(volume: &VolumeName, why: impl Into<String>) -> CommandError {
     CommandError::CannotMove { volume: volume.clone(), why: why.into() }
 }
 
 /// The volume's group, if its node can send it now.
-fn movable<'a>(state: &'a ClusterState, name: &VolumeName) -> Result<VolumeGroup<'a>, CommandError> {
+fn find_movable_group<'a>(state: &'a ClusterState, name: &VolumeName) -> Result<VolumeGroup<'a>, CommandError> {
     if let Some(copy) = state.volume_copies.get(name) {
         return Err(CommandError::IsCopy { copy: name.clone(), of: copy.of.clone() });
     }
@@ -116,7 +127,7 @@ fn movable<'a>(state: &'a ClusterState, name: &VolumeName) -> Result<VolumeGroup
     match group.volumes.iter().find(|name| state.move_of(name).is_some()) {
         Some(moving) => Err(CommandError::VolumeMoving(moving.clone())),
         None if !state.node_is_ready(group.node) => {
-            Err(cannot(name, format!("its node {} is unreachable", group.node)))
+            Err(cannot_move(name, format!("its node {} is unreachable", group.node)))
         }
         None => Ok(group),
     }
@@ -131,7 +142,7 @@ fn with_adoption_advice(state: &ClusterState, refusal: CommandError) -> CommandE
         "several nodes may have separate data under its name, as for a global service; once no such service uses it, \
          `rctl volume revert --node {owner} {name}` renames the data on the others and allows a move"
     );
-    cannot(name, why)
+    cannot_move(name, why)
 }
 
 /// Describes the return to the named copy or to the named volume's newest, and prepares it unless it is a dry run.
@@ -143,50 +154,60 @@ pub(super) async fn revert(
     purpose: Purpose,
 ) -> Result<(wire::VolumeMove, Command), Status> {
     let is_dry_run = purpose == Purpose::DryRun;
+    let copy = select_copy(state, name)?;
+    let revert = checked_revert(state, copy, purpose).map_err(not_reverted)?;
+    if revert.creates_volumes {
+        refuse_unknown_data(api, state, &revert).await?;
+    }
+    let may_lack_mark = matches!(copy.reason, CopyReason::Import | CopyReason::Abandoned | CopyReason::FailedStart);
+    if !is_dry_run && may_lack_mark {
+        let copies = revert.copies.values().filter_map(|name| state.volume_copies.get(*name));
+        mark_copies(api, &copy.node, &Vec::from_iter(copies)).await?;
+    }
+    let copies_data = copy.reason.is_snapshot() || copy.node != revert.to;
+    if !is_dry_run && copies_data {
+        let query = survey::listing(revert.copies.values().copied(), true);
+        // Without the size, only the progress and the early check of the free space are missing.
+        let sizes = survey::query_briefly(&api.broker, &copy.node, query).await.unwrap_or_default();
+        options.bytes = survey::listed(&copy.node, sizes).iter().filter_map(|volume| volume.bytes).sum();
+    }
+    let description = wire::VolumeMove { bytes: options.bytes, ..describe_revert(state, &revert, copy) };
+    let restore = if let Purpose::Rollback(id) = purpose { Some(id) } else { None };
+    Ok((description, revert.command(options, restore)))
+}
+
+fn select_copy<'a>(state: &'a ClusterState, name: &VolumeName) -> Result<&'a VolumeCopy, Status> {
     let Some(copy) = Revert::select(state, name) else {
         return Err(Status::not_found(format!(
             "there is no complete snapshot of {name}: `rctl volume ls -o wide` lists them, and --node uses the data \
              that a node has under that name"
         )));
     };
-    if let Some(found) = state.unused_snapshot(name).filter(|found| found.name != copy.name) {
+    if let Some(snapshot) = state.unused_snapshot(name).filter(|snapshot| snapshot.name != copy.name) {
         return Err(Status::failed_precondition(format!(
             "volume {name} has started empty in this cluster, so name the copy: `rctl volume revert {}` returns to the \
              snapshot from the earlier cluster, and `rctl volume revert {}` to the newest copy",
-            found.name, copy.name
+            snapshot.name, copy.name
         )));
     }
-    let revert = checked_revert(state, copy, purpose).map_err(not_reverted)?;
-    if revert.creates_volumes {
-        refuse_unknown_data(api, state, &revert).await?;
-    }
-    if !is_dry_run && matches!(copy.reason, CopyReason::Import | CopyReason::Abandoned | CopyReason::FailedStart) {
-        let copies = revert.copies.values().filter_map(|name| state.volume_copies.get(*name));
-        mark_copies(api, &copy.node, &Vec::from_iter(copies)).await?;
-    }
-    if !is_dry_run && (copy.reason.is_snapshot() || copy.node != revert.to) {
-        // Without the size, only the progress and the early check of the free space are missing.
-        let sizes =
-            survey::query_briefly(&api.broker, &copy.node, survey::listing(revert.copies.values().copied(), true))
-                .await;
-        options.bytes =
-            survey::listed(&copy.node, sizes.unwrap_or_default()).iter().filter_map(|volume| volume.bytes).sum();
-    }
-    let mut described = wire::VolumeMove {
+    Ok(copy)
+}
+
+fn describe_revert(state: &ClusterState, revert: &Revert<'_>, copy: &VolumeCopy) -> wire::VolumeMove {
+    let mut description = wire::VolumeMove {
         volumes: revert.copies.keys().map(ToString::to_string).collect(),
-        bytes: options.bytes,
         restored_copy: copy.name.to_string(),
         restored_since: copy.since.into(),
         restored_reason: copy.reason.to_string(),
         creates_volumes: revert.creates_volumes,
-        ..described(&revert.group, &revert.to)
+        ..describe_move(&revert.group, &revert.to)
     };
-    if revert.to == *revert.group.node || revert.creates_volumes {
-        described.warnings.clear();
+    let stays_on_node = revert.to == *revert.group.node;
+    if stays_on_node || revert.creates_volumes {
+        description.warnings.clear();
     }
-    described.warnings.extend(not_restored(state, &revert));
-    let restore = if let Purpose::Rollback(id) = purpose { Some(id) } else { None };
-    Ok((described, revert.command(options, restore)))
+    description.warnings.extend(describe_unrestored_data(state, revert));
+    description
 }
 
 /// Data that a node has set aside itself may have no mark yet, and only marked data is renamed.
@@ -202,8 +223,9 @@ async fn refuse_unknown_data(api: &VolumesApi, state: &ClusterState, revert: &Re
     let names: Vec<VolumeName> = revert.copies.keys().copied().cloned().collect();
     let mut found = super::on_nodes(&api.broker, state, &names, false).await;
     found.retain(|volume| {
-        !state.abandoned.contains_key(&(volume.node.clone(), volume.name.clone()))
-            && state.copies_of(&volume.name).all(|copy| copy.node != volume.node || copy.is_renamed)
+        let is_abandoned = state.abandoned.contains_key(&(volume.node.clone(), volume.name.clone()));
+        let is_known_copy = state.copies_of(&volume.name).any(|copy| copy.node == volume.node && !copy.is_renamed);
+        !is_abandoned && !is_known_copy
     });
     let Some(NodeVolume { name, node, .. }) = found.first() else { return Ok(()) };
     Err(Status::failed_precondition(format!(
@@ -213,7 +235,7 @@ async fn refuse_unknown_data(api: &VolumesApi, state: &ClusterState, revert: &Re
 }
 
 /// Names the data that the replicas use together with the reverted volumes, and that does not return with them.
-fn not_restored(state: &ClusterState, revert: &Revert<'_>) -> Vec<String> {
+fn describe_unrestored_data(state: &ClusterState, revert: &Revert<'_>) -> Vec<String> {
     let (from, to) = (revert.group.node, &revert.to);
     if state.node_is_ready(from) {
         return revert
@@ -266,16 +288,15 @@ fn checked_revert<'a>(
 ) -> Result<Revert<'a>, CommandError> {
     let revert = Revert::new(state, copy)?;
     // A rollback checks its revert before it stops the stack's services.
-    let may_stop_first = |task: &&Arc<Task>| {
+    let may_stop_first = |task: &Arc<Task>| {
         purpose != Purpose::Revert && state.services.get(&task.service).is_some_and(|service| service.is_applied())
     };
-    if let Some(task) =
-        revert.group.awaited_task().filter(|task| !may_stop_first(task) && state.node_is_ready(revert.group.node))
+    if let Some(task) = revert.group.awaited_task()
+        && !may_stop_first(task)
+        && state.node_is_ready(revert.group.node)
     {
-        return Err(cannot(
-            &copy.of,
-            format!("{} must exit first; `rctl stop {}` stops it", task.name(), task.service),
-        ));
+        let why = format!("{} must exit first; `rctl stop {}` stops it", task.name(), task.service);
+        return Err(cannot_move(&copy.of, why));
     }
     // The user learns of the state machine's refusals before being asked to confirm.
     if purpose == Purpose::DryRun {
@@ -287,20 +308,21 @@ fn checked_revert<'a>(
     Ok(revert)
 }
 
-fn described(group: &VolumeGroup<'_>, to: &NodeId) -> wire::VolumeMove {
-    let left = |(service, data): (_, Vec<String>)| format!("{service} leaves behind {}", data.join(", "));
+fn describe_move(group: &VolumeGroup<'_>, to: &NodeId) -> wire::VolumeMove {
+    let describe_left_behind =
+        |(service, data): (_, Vec<String>)| format!("{service} leaves behind {}", data.join(", "));
     let awaited = group.awaited_task().map(|task| format!("the move waits until {} has exited", task.name()));
     let peers = group
         .peers_on(to)
         .into_iter()
         .map(|peer| format!("{to} also has {peer}; if they replicate each other, one failure stops both"));
-    let replicas: BTreeSet<String> = group.tasks().map(|task| replica(&task.service, &task.slot)).collect_set();
+    let replicas: BTreeSet<String> = group.tasks().map(|task| format_replica(&task.service, &task.slot)).collect_set();
     wire::VolumeMove {
         volumes: group.volumes.iter().map(ToString::to_string).collect(),
         from: group.node.to_string(),
         to: to.to_string(),
         replicas: replicas.into_iter().collect(),
-        warnings: group.left_behind().into_iter().map(left).chain(awaited).chain(peers).collect(),
+        warnings: group.left_behind().into_iter().map(describe_left_behind).chain(awaited).chain(peers).collect(),
         ..Default::default()
     }
 }
@@ -309,7 +331,7 @@ fn may_have_anonymous_data<'a>(state: &ClusterState, names: impl IntoIterator<It
     names.into_iter().filter_map(|name| state.anonymous_volume(name)).any(|volume| state.may_have_data(&volume))
 }
 
-fn replica(service: &ServiceId, slot: &Slot) -> String {
+fn format_replica(service: &ServiceId, slot: &Slot) -> String {
     format!("{service}.{slot}")
 }
 
@@ -326,9 +348,12 @@ pub(super) fn view(api: &VolumesApi, state: &ClusterState, moved: &VolumeMove) -
     let is_settling = |(service, slot): &(ServiceId, Slot)| {
         state.current_task(service, slot).is_some_and(|task| must_be_watched(state, task, &clock))
     };
-    let not_up =
-        |(service, slot): &(ServiceId, Slot)| Some((replica(service, slot), why_not_up(state, service, slot, &clock)?));
-    let left = state.volume_copies.values().filter(|copy| copy.moved_by == moved.id && copy.is_restorable());
+    let explain_not_up = |(service, slot): &(ServiceId, Slot)| {
+        let reason = why_not_up(state, service, slot, &clock)?;
+        Some((format_replica(service, slot), reason))
+    };
+    let is_done = phase == Phase::Done;
+    let old_copies = state.volume_copies.values().filter(|copy| copy.moved_by == moved.id && copy.is_restorable());
     wire::VolumeMove {
         id: moved.id.0,
         has_anonymous_data: may_have_anonymous_data(state, moved.volumes.keys()),
@@ -340,19 +365,23 @@ pub(super) fn view(api: &VolumesApi, state: &ClusterState, moved: &VolumeMove) -
         sent: progress.sent,
         passes: progress.passes,
         reason,
-        replicas: moved.stopped.iter().map(|(service, slot)| replica(service, slot)).collect(),
-        not_up: moved.stopped.iter().filter(|_| phase == Phase::Done).filter_map(not_up).collect_map(),
+        replicas: moved.stopped.iter().map(|(service, slot)| format_replica(service, slot)).collect(),
+        not_up: moved.stopped.iter().filter(|_| is_done).filter_map(explain_not_up).collect_map(),
         blocked: phase == Phase::Copying && progress.is_blocked,
-        settling: phase == Phase::Done && moved.stopped.iter().any(is_settling),
+        settling: is_done && moved.stopped.iter().any(is_settling),
         creates_volumes: moved.creates_volumes,
-        old_copies: left.map(|copy| copy.name.to_string()).collect(),
+        old_copies: old_copies.map(|copy| copy.name.to_string()).collect(),
         ..Default::default()
     }
 }
 
 /// `None` if the replica is up, has completed, or is no longer wanted.
 fn why_not_up(state: &ClusterState, id: &ServiceId, slot: &Slot, clock: &Clock) -> Option<String> {
-    state.services.get(id).filter(|it| it.is_applied() && !it.removing && !it.stopped && it.replicas() != Some(0))?;
+    let service = state.services.get(id)?;
+    let is_wanted = service.is_applied() && !service.removing && !service.stopped && service.replicas() != Some(0);
+    if !is_wanted {
+        return None;
+    }
     let task = state.current_task(id, slot)?;
     let activity = match task_condition(state, task, clock)? {
         _ if task.desired == Desired::Stop(StopReason::ScaledDown) => return None,
