@@ -79,30 +79,41 @@ fn is_mounted(home: &Path) -> bool {
     device(&home.join("data")).is_some_and(|data| Some(data) != device(home))
 }
 
+/// The existing data must match in two cases: the leader knows that this node has had the data, or the mark shows that
+/// a user has mounted another file system for it. Otherwise the volume may start empty.
+fn is_data_required(identity: VolumeIdentity, mark: Option<Mark>) -> bool {
+    identity.filled || mark.is_some_and(|mark| mark.epoch == identity.epoch && mark.mounted)
+}
+
+/// Creates `home` and its `data` if they are absent. With an identity, also writes the mark unless it is up to date.
+fn create_and_mark(home: &Path, identity: Option<VolumeIdentity>, old_mark: Option<Mark>) -> io::Result<()> {
+    private_dir(home)?;
+    match fs::create_dir(home.join("data")) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+        _ => {}
+    }
+    let Some(identity) = identity else { return Ok(()) };
+    let is_up_to_date = old_mark == Some(Mark { epoch: identity.epoch, mounted: is_mounted(home) });
+    if is_up_to_date { Ok(()) } else { Mark::write(identity.epoch, home) }
+}
+
 impl Volumes {
     /// Verifies that `data` belongs to this volume. It is only created on a node that has never had it.
     pub(super) fn claim(&self, name: &VolumeName, identity: Option<VolumeIdentity>) -> Result<(), VolumeError> {
         let _guard = self.marking.lock();
-        let (home, data) = (self.home(name), self.home(name).join("data"));
-        let mark = identity.map(|identity| self.current_mark(name, identity)).transpose()?.flatten();
-        // The existing data must match in two cases: the leader knows that this node has had the data, or the mark
-        // shows that a user has mounted another file system for it. Otherwise the volume may start empty.
+        let home = self.home(name);
+        let mark = match identity {
+            Some(identity) => self.read_mark_or_set_aside(name, identity)?,
+            None => None,
+        };
         if let Some(identity) = identity
-            .filter(|identity| identity.filled || mark.is_some_and(|mark| mark.epoch == identity.epoch && mark.mounted))
+            && is_data_required(identity, mark)
             && let Some(found) = self.describe_mismatch(name, identity, mark)
         {
             return Err(VolumeError::Missing { volume: name.clone(), found });
         }
-        let create = || {
-            private_dir(&home)?;
-            match fs::create_dir(&data) {
-                Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-                _ => {}
-            }
-            let is_stale = |it: &VolumeIdentity| mark != Some(Mark { epoch: it.epoch, mounted: is_mounted(&home) });
-            identity.filter(is_stale).map_or(Ok(()), |identity| Mark::write(identity.epoch, &home))
-        };
-        create().map_err(failed(format!("create the directory {}", data.display())))
+        let step = format!("create the directory {}", home.join("data").display());
+        create_and_mark(&home, identity, mark).map_err(failed(step))
     }
 
     /// Describes what the node has instead of the volume's data, or returns `None` if it has the right data.
@@ -128,7 +139,7 @@ impl Volumes {
     pub(in crate::linux) fn identify(&self, name: &VolumeName, identity: VolumeIdentity) -> Result<(), VolumeError> {
         let _guard = self.marking.lock();
         let home = self.home(name);
-        if self.current_mark(name, identity)?.is_none() && home.join("data").is_dir() {
+        if self.read_mark_or_set_aside(name, identity)?.is_none() && home.join("data").is_dir() {
             Mark::write(identity.epoch, &home).map_err(failed(format!("mark volume {name}")))?;
         }
         Ok(())
@@ -138,7 +149,7 @@ impl Volumes {
     pub(super) fn reserve(&self, name: &VolumeName, identity: VolumeIdentity) -> Result<bool, VolumeError> {
         let _guard = self.marking.lock();
         let home = self.home(name);
-        self.current_mark(name, identity)?;
+        self.read_mark_or_set_aside(name, identity)?;
         if home.join("data").exists() {
             return Ok(false);
         }
@@ -148,15 +159,18 @@ impl Volumes {
 
     /// Reads the mark, after renaming any abandoned data. That is listed under its new name, so users can export or
     /// remove it.
-    fn current_mark(&self, name: &VolumeName, identity: VolumeIdentity) -> Result<Option<Mark>, VolumeError> {
+    fn read_mark_or_set_aside(&self, name: &VolumeName, identity: VolumeIdentity) -> Result<Option<Mark>, VolumeError> {
         let home = self.home(name);
         let step = format!("read {} (delete it to use the data beside it anyway)", home.join(MARK).display());
         let mark = Mark::read(&home).map_err(failed(step))?;
-        let is_older = |version: &Version| mark.is_none_or(|mark| mark.epoch < *version);
-        let Some(version) = identity.abandoned_before.filter(is_older).filter(|_| home.exists()) else {
-            return Ok(mark);
-        };
-        self.set_aside(name, version).map(|()| None)
+        if let Some(abandoned_before) = identity.abandoned_before
+            && mark.is_none_or(|mark| mark.epoch < abandoned_before)
+            && home.exists()
+        {
+            self.set_aside(name, abandoned_before)?;
+            return Ok(None);
+        }
+        Ok(mark)
     }
 
     /// Renames data that is in the way of the volume with this epoch.
