@@ -94,13 +94,15 @@ impl OverloadControl {
         self.recent.push_front(load);
         self.recent.truncate(HISTORY);
         if let Some(step) = &mut self.step {
-            if 2 * load.measured >= step.from + step.to {
+            let is_half_of_step_measured = 2 * load.measured >= step.from + step.to;
+            if is_half_of_step_measured {
                 step.measured_samples += 1;
             }
             step.throughput_after = step.throughput_after.max(load.throughput());
             let has_ended = step.measured_samples >= CONFIRMING_SAMPLES
                 && self.recent.iter().take(CONFIRMING_SAMPLES).all(|load| load.total <= capacity);
-            if has_ended || (replicas < step.to && load.total <= capacity) {
+            let are_fewer_replicas_enough = replicas < step.to && load.total <= capacity;
+            if has_ended || are_fewer_replicas_enough {
                 self.step = None;
             }
         }
@@ -109,9 +111,10 @@ impl OverloadControl {
 
     /// Limits a decision to scale up during an overload. The error says why no replica is added.
     pub(super) fn limit(&mut self, decision: Decision, replicas: u32, target: u64) -> Result<Decision, String> {
-        let (load, capacity) = (self.recent[0], target.saturating_mul(replicas.into()));
-        let is_first = !self.step.is_some_and(|step| step.is_overloaded);
-        if is_first && !self.is_behind() && !self.is_growing(capacity) {
+        let load = self.recent[0];
+        let capacity = target.saturating_mul(replicas.into());
+        let is_first_step = !self.step.is_some_and(|step| step.is_overloaded);
+        if is_first_step && !self.is_behind() && !self.is_growing(capacity) {
             // There is no overload, so the decision stands. It is recorded as a step, so that an overload which shows
             // later waits for the effect of these replicas.
             self.step = Some(Step { to: decision.to, is_overloaded: false, ..self.next_step(replicas) });
@@ -119,16 +122,7 @@ impl OverloadControl {
         }
         let mut step = match self.step {
             Some(step) if step.measured_samples < self.samples_to_wait() => {
-                // The last step has not shown its effect yet. It is only enlarged if the request rate needs more
-                // replicas, as when the rate rises further while they start.
-                let to = decision.to.min(step.needed(load, 100));
-                self.step = Some(Step { to: to.max(step.to), is_overloaded: true, ..step });
-                if to <= replicas {
-                    return Err(
-                        "requests are queueing; more replicas follow if the added ones are not enough".to_owned()
-                    );
-                }
-                return Ok(limited(decision, to, load));
+                return self.enlarge_step(step, decision, replicas);
             }
             Some(step) if step.is_overloaded => {
                 self.check_effect(step, target)?;
@@ -137,16 +131,33 @@ impl OverloadControl {
             }
             _ => self.next_step(replicas),
         };
-        let needed = step.needed(load, HEADROOM_PERCENT);
-        let most = match load.rates {
-            None => replicas.saturating_mul(2).max(MIN_STEP),
-            // After the first step, the throughput is that of the overload, so the need is known.
-            Some(_) if !is_first && self.is_behind() && needed > replicas => needed,
-            Some(_) => replicas.saturating_mul(2).max(needed),
-        };
-        step.to = decision.to.min(most);
+        step.to = decision.to.min(self.max_replicas_after(step, replicas, is_first_step));
         self.step = Some(step);
-        Ok(limited(decision, step.to, load))
+        Ok(cap_decision(decision, step.to, load))
+    }
+
+    /// Handles a decision while the last step has not shown its effect yet. That step is only enlarged if the request
+    /// rate needs more replicas, as when the rate rises further while they start.
+    fn enlarge_step(&mut self, step: Step, decision: Decision, replicas: u32) -> Result<Decision, String> {
+        let load = self.recent[0];
+        let to = decision.to.min(step.needed_replicas(load, 100));
+        self.step = Some(Step { to: to.max(step.to), is_overloaded: true, ..step });
+        if to <= replicas {
+            return Err("requests are queueing; more replicas follow if the added ones are not enough".to_owned());
+        }
+        Ok(cap_decision(decision, to, load))
+    }
+
+    fn max_replicas_after(&self, step: Step, replicas: u32, is_first_step: bool) -> u32 {
+        let load = self.recent[0];
+        let needed = step.needed_replicas(load, HEADROOM_PERCENT);
+        let doubled = replicas.saturating_mul(2);
+        match load.rates {
+            None => doubled.max(MIN_STEP),
+            // After the first step, the throughput is that of the overload, so the need is known.
+            Some(_) if !is_first_step && self.is_behind() && needed > replicas => needed,
+            Some(_) => doubled.max(needed),
+        }
     }
 
     /// Whether most requests fail. If they fail at once, few are in flight, however high the demand is.
@@ -158,13 +169,13 @@ impl OverloadControl {
     fn next_step(&self, replicas: u32) -> Step {
         let load = self.recent[0];
         let serving = if load.measured == 0 { replicas.max(1) } else { load.measured };
-        let highest = self.recent.iter().take(PEAK_SAMPLES).map(Load::throughput).max().unwrap_or(0);
+        let peak_throughput = self.recent.iter().take(PEAK_SAMPLES).map(Load::throughput).max().unwrap_or(0);
         Step {
             from: replicas,
             to: replicas,
             is_overloaded: true,
             measured_samples: 0,
-            replica_capacity: highest / u64::from(serving),
+            replica_capacity: peak_throughput / u64::from(serving),
             throughput_before: load.throughput(),
             throughput_after: 0,
             mean_before: self.mean_throughput(HISTORY),
@@ -193,16 +204,16 @@ impl OverloadControl {
 
     /// Whether, without proxies, the requests in flight have kept growing since they exceeded the capacity.
     fn is_growing(&self, capacity: u64) -> bool {
-        let above = self.recent.iter().take_while(|load| load.total > capacity).count();
-        let earlier = self.recent.get(above.max(CONFIRMING_SAMPLES) - 1);
+        let samples_above_capacity = self.recent.iter().take_while(|load| load.total > capacity).count();
+        let earlier = self.recent.get(samples_above_capacity.max(CONFIRMING_SAMPLES) - 1);
         self.recent[0].rates.is_none() && earlier.is_some_and(|earlier| is_higher(self.recent[0].total, earlier.total))
     }
 
     /// Fails with the reason if the last step shows that another one is not needed, or would not help.
     fn check_effect(&self, step: Step, target: u64) -> Result<(), String> {
         let load = self.recent[0];
-        let has_room = |load: &Load| load.less_busy_half.is_some_and(|mean| mean <= target);
-        if load.rates.is_none() && self.recent.iter().take(CONFIRMING_SAMPLES).any(has_room) {
+        let has_spare_capacity = |load: &Load| load.less_busy_half.is_some_and(|mean| mean <= target);
+        if load.rates.is_none() && self.recent.iter().take(CONFIRMING_SAMPLES).any(has_spare_capacity) {
             return Err("no more replicas are added, because requests are queueing at only some of them".to_owned());
         }
         // Slow responses are so few that only their mean shows a gain.
@@ -213,13 +224,15 @@ impl OverloadControl {
                  went from {} to {}. Check what the replicas wait for, such as a database",
                 step.from,
                 step.to,
-                rounded(step.throughput_before),
-                rounded(load.throughput())
+                truncate_to_tenths(step.throughput_before),
+                truncate_to_tenths(load.throughput())
             ));
         }
-        let is_shrinking = self.recent.iter().take(PEAK_SAMPLES).any(|earlier| is_lower(load.total, earlier.total));
-        if is_shrinking || self.recent.get(2).is_some_and(|earlier| is_higher(load.throughput(), earlier.throughput()))
-        {
+        let is_backlog_shrinking =
+            self.recent.iter().take(PEAK_SAMPLES).any(|earlier| is_lower(load.total, earlier.total));
+        let is_throughput_rising =
+            self.recent.get(2).is_some_and(|earlier| is_higher(load.throughput(), earlier.throughput()));
+        if is_backlog_shrinking || is_throughput_rising {
             return Err("no more replicas are added, because the replicas are catching up with the requests".to_owned());
         }
         Ok(())
@@ -235,19 +248,19 @@ impl Step {
     }
 
     /// The replicas that can serve this percentage of the requests. 0 if that is not known.
-    fn needed(&self, load: Load, percent: u64) -> u32 {
+    fn needed_replicas(&self, load: Load, percent: u64) -> u32 {
         let Some(rates) = load.rates.filter(|_| self.replica_capacity > 0) else { return 0 };
         let needed = (rates.requests.saturating_mul(percent) / 100).div_ceil(self.replica_capacity);
         u32::try_from(needed).unwrap_or(u32::MAX)
     }
 }
 
-fn rounded(rate: u64) -> Thousandths {
+fn truncate_to_tenths(rate: u64) -> Thousandths {
     Thousandths(rate / (MILLI / 10) * (MILLI / 10))
 }
 
 /// The decision with at most `to` replicas, which may no longer reach the maximum.
-fn limited(decision: Decision, to: u32, load: Load) -> Decision {
+fn cap_decision(decision: Decision, to: u32, load: Load) -> Decision {
     let why = if to < decision.to { decision.why.trim_end_matches(AT_MAX) } else { &decision.why };
     Decision { to, why: format!("{why}{}", overload_remark(load)) }
 }
@@ -256,8 +269,8 @@ fn overload_remark(load: Load) -> String {
     match load.rates {
         Some(Rates { requests, successes, .. }) => format!(
             "; overloaded, with {} requests and {} successful responses per second",
-            rounded(requests),
-            rounded(successes)
+            truncate_to_tenths(requests),
+            truncate_to_tenths(successes)
         ),
         None => "; overloaded, so replicas are added in steps".to_owned(),
     }
