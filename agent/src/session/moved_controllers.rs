@@ -10,7 +10,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use roster_discovery::{AGENT_PORT, CONTROLLER_PORT, Hint, Hints, Participant, Search, interfaces};
+use roster_discovery::{
+    AGENT_PORT, CONTROLLER_PORT, Hint, Hints, Participant, Search,
+    interfaces::{self, InterfaceAddress},
+};
 use roster_model::collect::CollectBTree;
 use roster_proto::wire;
 use roster_util::atomic::{self, Durability};
@@ -51,18 +54,21 @@ struct Controller {
 impl ControllerDiscovery {
     pub fn new(data_dir: &Path, uses_queries: bool) -> Self {
         let file = membership::directory(data_dir).0.join("discovery.json");
-        let last_session =
-            fs::read(&file).and_then(|json| Ok(serde_json::from_slice(&json)?)).unwrap_or_else(|error| {
-                if error.kind() != io::ErrorKind::NotFound {
-                    warn!("cannot read {}: {error}; the next session replaces it", file.display());
-                }
-                LastSession::default()
-            });
+        let last_session = LastSession::read_or_default(&file);
         Self { uses_queries, file, last_session: Mutex::new(last_session), hints: Hints::default() }
     }
 }
 
 impl LastSession {
+    fn read_or_default(file: &Path) -> Self {
+        fs::read(file).and_then(|json| Ok(serde_json::from_slice(&json)?)).unwrap_or_else(|error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                warn!("cannot read {}: {error}; the next session replaces it", file.display());
+            }
+            Self::default()
+        })
+    }
+
     fn hints(&self) -> impl Iterator<Item = (&Controller, Hint)> {
         self.controllers.iter().map(|(id, it)| (it, Hint { controller: Some(*id), address: it.address.clone() }))
     }
@@ -93,24 +99,35 @@ impl<S> Sessions<S> {
                 () = self.discovery.hints.updated() => {}
                 () = tokio::time::sleep(UPDATE_INTERVAL) => {}
             }
-            let last = self.discovery.last_session.lock();
-            // Until a leader has reported the controllers, any of them may be on this host.
-            let unknown = stored.iter().filter(|_| last.controllers.is_empty());
-            let local = last.controllers.values().filter(|it| it.is_on_this_host).map(|it| &it.address).chain(unknown);
-            let moved = local.filter_map(|it| it.parse::<SocketAddrV4>().ok()).filter(|it| is_lost(*it.ip()));
-            let moved = moved.filter_map(|it| Some(SocketAddrV4::new(self.source_address()?, it.port()).to_string()));
-            // A restored backup has a new ID. It may be a test, which must not take over the cluster's nodes.
-            let hints = self.discovery.hints.addresses(|id| last.controllers.contains_key(&id));
-            let mut all = stored.to_vec();
-            for address in moved.chain(hints) {
-                if !all.contains(&address) {
-                    all.push(address);
-                }
-            }
-            if *candidates.borrow() != all {
-                candidates.send_replace(all);
+            let last_session = self.discovery.last_session.lock();
+            let addresses = self.collect_candidates(stored, &last_session);
+            if *candidates.borrow() != addresses {
+                candidates.send_replace(addresses);
             }
         }
+    }
+
+    fn collect_candidates(&self, stored: &[String], last_session: &LastSession) -> Vec<String> {
+        let controllers = &last_session.controllers;
+        let known_local = controllers.values().filter(|it| it.is_on_this_host).map(|it| &it.address);
+        // Until a leader has reported the controllers, any of them may be on this host.
+        let possibly_local = stored.iter().filter(|_| controllers.is_empty());
+        let moved = known_local.chain(possibly_local).filter_map(|address| self.replace_lost_ip(address));
+        // A restored backup has a new ID. It may be a test, which must not take over the cluster's nodes.
+        let hints = self.discovery.hints.addresses(|id| controllers.contains_key(&id));
+        let mut candidates = stored.to_vec();
+        for address in moved.chain(hints) {
+            if !candidates.contains(&address) {
+                candidates.push(address);
+            }
+        }
+        candidates
+    }
+
+    /// The same port at this host's source address. `None` if the host still has the IP address in `address`.
+    fn replace_lost_ip(&self, address: &str) -> Option<String> {
+        let lost = address.parse::<SocketAddrV4>().ok().filter(|address| is_lost(*address.ip()))?;
+        Some(SocketAddrV4::new(self.source_address()?, lost.port()).to_string())
     }
 
     /// Stores what a later search needs.
@@ -119,16 +136,16 @@ impl<S> Sessions<S> {
             return;
         }
         let interfaces = interfaces::list();
-        let addresses = || reported.iter().filter_map(|it| it.address.parse::<SocketAddr>().ok());
-        let source = addresses().find_map(roster_agent_network::host::source_toward).or(self.source_address());
-        let controller = |wire::ControllerHost { id, name, address }| {
+        let mut addresses = reported.iter().filter_map(|it| it.address.parse::<SocketAddr>().ok());
+        let source = addresses.find_map(roster_agent_network::host::source_toward).or(self.source_address());
+        let to_entry = |wire::ControllerHost { id, name, address }| {
             let is_own = |it: SocketAddr| it.ip().is_loopback() || interfaces.iter().any(|own| own.address == it.ip());
             let is_on_this_host = name == self.node.as_str() || str::parse(&address).is_ok_and(is_own);
             (id, Controller { name, address, is_on_this_host })
         };
         let session = LastSession {
             interface: interfaces.iter().find(|it| Some(it.address) == source).map(|it| it.interface.clone()),
-            controllers: reported.iter().cloned().map(controller).collect_map(),
+            controllers: reported.iter().cloned().map(to_entry).collect_map(),
         };
         let mut last = self.discovery.last_session.lock();
         if *last != session {
@@ -151,20 +168,22 @@ impl<S> Participant for Sessions<S> {
         if self.since.borrow().is_some() {
             return None;
         }
-        let (last, remote) = (self.discovery.last_session.lock(), self.remote.borrow().clone());
-        let elsewhere = last.hints().filter(|(controller, _)| !controller.is_on_this_host);
+        let last_session = self.discovery.last_session.lock();
+        let remote = self.remote.borrow().clone();
+        let other_hosts = &remote.hosts.others;
+        let elsewhere = last_session.hints().filter(|(controller, _)| !controller.is_on_this_host);
         let host_names: Vec<Hint> = elsewhere.filter_map(|(controller, hint)| hint.on_host(&controller.name)).collect();
-        let is_standalone = host_names.is_empty() && remote.hosts.others.is_empty();
+        let is_standalone = host_names.is_empty() && other_hosts.is_empty();
         if is_standalone {
             return None;
         }
         let interfaces = interfaces::list();
-        let link = (interfaces.iter().find(|it| Some(&it.interface) == last.interface.as_ref())).or_else(|| {
-            interfaces.iter().find(|it| remote.hosts.others.values().any(|host| it.is_in_subnet(host.address)))
-        });
+        let last_used = interfaces.iter().find(|it| Some(&it.interface) == last_session.interface.as_ref());
+        let shares_subnet = |own: &&InterfaceAddress| other_hosts.values().any(|host| own.is_in_subnet(host.address));
+        let link = last_used.or_else(|| interfaces.iter().find(shares_subnet));
         Some(Search {
             host_names,
-            members: remote.hosts.others.values().map(|host| (host.address, AGENT_PORT).into()).collect(),
+            members: other_hosts.values().map(|host| (host.address, AGENT_PORT).into()).collect(),
             broadcast: link.and_then(|link| Some((link.broadcast()?, CONTROLLER_PORT).into())),
         })
     }
