@@ -110,16 +110,18 @@ impl ClusterState {
             DiffItem::Add(_, service) | DiffItem::Update { new: (_, service), .. } => Some(service),
             DiffItem::Remove(..) => None,
         });
-        let changed_writers = self.writers_among(changed);
+        let changed = Vec::from_iter(changed);
+        // A stopped service is checked too, because its later start changes neither its replicas nor its mounts.
+        for database in changed.iter().filter(|service| !service.removing && self.is_database(service)) {
+            self.refuse_replicas_on_one_directory(before, database)?;
+        }
+        let changed_writers = self.writers_among(changed.into_iter());
         if changed_writers.is_empty() {
             return Ok(());
         }
         let all_writers = self.writers_among(self.services.values());
         for database in all_writers.iter().filter(|service| self.is_database(service)) {
             let has_changed = before.services.get(&database.id).is_none_or(|earlier| **earlier != **database);
-            if has_changed {
-                self.refuse_replicas_on_one_directory(before, database)?;
-            }
             // Only pairs in which the command has changed at least one service are checked.
             let others = if has_changed { &all_writers } else { &changed_writers };
             for other in others {
@@ -167,8 +169,11 @@ impl ClusterState {
         let earlier = before.services.get(&database.id).filter(|earlier| !earlier.removing);
         // Replicas that already shared the directory may go on, if their mounts are the same and their number does not
         // grow.
-        let was_already_shared = earlier
-            .is_some_and(|earlier| has_no_more_replicas(earlier, database) && has_same_mounts(earlier, database));
+        let was_already_shared = earlier.is_some_and(|earlier| {
+            has_no_more_replicas(earlier, database)
+                && has_same_mounts(earlier, database)
+                && !before.may_become_server(earlier, database)
+        });
         if was_already_shared {
             return Ok(());
         }
@@ -207,13 +212,19 @@ impl ClusterState {
     fn was_storage_already_shared(&self, before: &Self, one: &Service, other: &Service) -> bool {
         let find_earlier = |service: &Service| {
             let earlier = before.services.get(&service.id).filter(|earlier| before.will_run(earlier))?;
-            let is_same_program = earlier.task_spec().has_same_command(service.task_spec());
-            (is_same_program || before.is_database(earlier)).then_some(earlier)
+            (!before.may_become_server(earlier, service)).then_some(earlier)
         };
         let [Some(earlier_one), Some(earlier_other)] = [one, other].map(find_earlier) else { return false };
         let are_mounts_unchanged = has_same_mounts(earlier_one, one) && has_same_mounts(earlier_other, other);
         (are_mounts_unchanged && before.common_storage(earlier_one, earlier_other).is_some())
             || before.common_data_directory(earlier_one, earlier_other).is_some()
+    }
+
+    /// Whether `service` is no database in this state, and its `next` version has another image or command.
+    fn may_become_server(&self, service: &Service, next: &Service) -> bool {
+        let (spec, next_spec) = (service.task_spec(), next.task_spec());
+        let is_same_program = spec.has_same_repository(next_spec) && spec.has_same_command(next_spec);
+        !is_same_program && !self.is_database(service)
     }
 
     /// Storage that both services can write to, other than mounted configuration.
