@@ -35,13 +35,19 @@ pub(super) fn is_windows_path(text: &str) -> bool {
     matches!(text.as_bytes(), [drive, b':', b'\\' | b'/', ..] if drive.is_ascii_alphabetic())
 }
 
-/// Parses permission bits in decimal, as `docker compose config` prints them: 511 for 0777. Returns `None` for anything
-/// else, including numbers like 755 that are plausible only as octal. A mode is plausible if the group has no more
-/// permissions than the owner, and others no more than the group.
+/// Parses permission bits in decimal, as `docker compose config` prints them: 420 for 0644. Returns `None` for anything
+/// else, including numbers like 755 or 400 that are plausible as octal. 511 is the exception: it stands for 0777.
 pub(super) fn decimal_mode(text: &str) -> Option<u32> {
-    let mode = text.trim().parse::<u32>().ok().filter(|mode| *mode <= 0o7777 && !text.trim().starts_with('0'))?;
+    const OWNER_READS: u32 = 0o400;
+    let decimal = text.trim().parse::<u32>().ok().filter(|mode| *mode <= 0o7777 && !text.trim().starts_with('0'))?;
+    let is_plausible_as_octal = mode(text).is_ok_and(|octal| is_plausible_mode(octal) && octal & OWNER_READS != 0);
+    (decimal == 0o777 || is_plausible_mode(decimal) && !is_plausible_as_octal).then_some(decimal)
+}
+
+/// Whether the group has no more permissions than the owner, and others no more than the group.
+fn is_plausible_mode(mode: u32) -> bool {
     let (owner, group, others) = (mode >> 6 & 7, mode >> 3 & 7, mode & 7);
-    (owner & group == group && group & others == others).then_some(mode)
+    owner & group == group && group & others == others
 }
 
 /// Permission bits, always octal: `0755`, `755`, `0o755`.
@@ -91,6 +97,15 @@ mod tests {
             (Some(12), Some(-3), Some(31), Some(15))
         );
         assert!(["", "1.5", "x", "0x-1", "--1", "1 2", "é"].iter().all(|text| integer(text).is_none()));
+    }
+
+    #[test]
+    fn a_usual_mode_is_read_correctly_in_both_notations() {
+        let usual = [0o400, 0o440, 0o444, 0o500, 0o550, 0o555, 0o600, 0o640, 0o644, 0o660, 0o664, 0o666, 0o700, 0o711];
+        for bits in usual.into_iter().chain([0o750, 0o755, 0o770, 0o775, 0o777, 0o1777, 0o2775]) {
+            assert_eq!(decimal_mode(&bits.to_string()), Some(bits), "{bits:o}");
+            assert_eq!(decimal_mode(&format!("{bits:o}")), None, "{bits:o}");
+        }
     }
 
     proptest! {
