@@ -10,7 +10,7 @@ use roster_model::{
 use roster_proto::{RECONNECT_ADVICE, wire};
 use serde::Serialize;
 
-use crate::{task::TaskView, time::moment};
+use crate::time::moment;
 
 /// The tasks and reserved resources on a node.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,8 +20,9 @@ pub struct Load {
     pub memory: u64,
 }
 
+/// `Tasks` is the number of the node's tasks, or their list.
 #[derive(Debug, Serialize)]
-pub struct NodeView {
+pub struct NodeView<Tasks = u32> {
     pub name: String,
     pub state: String,
     pub availability: String,
@@ -32,7 +33,7 @@ pub struct NodeView {
     pub since: String,
     /// Absent if the node joined before this time was recorded.
     pub joined: Option<String>,
-    pub tasks: u32,
+    pub tasks: Tasks,
     pub hostname: String,
     pub addresses: Vec<String>,
     pub cpus: f64,
@@ -57,8 +58,8 @@ pub struct NodeView {
     pub certificate_expires: Option<String>,
 }
 
-impl NodeView {
-    pub fn new(node: &Node, load: Load) -> Self {
+impl<Tasks> NodeView<Tasks> {
+    pub fn with_tasks(node: &Node, load: Load, tasks: Tasks) -> Self {
         let labels = node.all_labels().into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect_map();
         let description = node.description.clone();
         Self {
@@ -68,7 +69,7 @@ impl NodeView {
             maintenance_until: node.maintenance.map(|maintenance| moment(maintenance.until)),
             since: moment(node.since),
             joined: (node.joined.0 > 0).then(|| moment(node.joined)),
-            tasks: load.tasks,
+            tasks,
             hostname: description.hostname,
             addresses: description.addresses,
             cpus: description.capacity.nano_cpus as f64 / 1e9,
@@ -87,6 +88,12 @@ impl NodeView {
             problem: None,
             certificate_expires: None,
         }
+    }
+}
+
+impl NodeView {
+    pub fn new(node: &Node, load: Load) -> Self {
+        Self::with_tasks(node, load, load.tasks)
     }
 
     pub fn with_connection(node: &Node, load: Load, connection: Option<&wire::NodeConnection>) -> Self {
@@ -119,11 +126,4 @@ pub fn not_connected(addresses: &str) -> String {
         "the agent has not connected (last address: {addresses}). Check `systemctl status roster-agent` there, or \
          {RECONNECT_ADVICE}"
     )
-}
-
-#[derive(Debug, Serialize)]
-pub struct NodeDocument {
-    #[serde(flatten)]
-    pub node: NodeView,
-    pub tasks: Vec<TaskView>,
 }

@@ -94,6 +94,8 @@ fn a_service_waits_for_a_node_with_its_runtime() {
     cluster.start_agent_with(&[format!("--runtime=other={}", bin("roster-runtime").display())]);
     cluster.until_running(1);
     assert!(cluster.ok(&["node", "inspect", "vm1"]).contains("Runtimes:     other\n"));
+    let document = cluster.ok(&["node", "inspect", "vm1", "-o", "json"]);
+    assert_eq!(document.matches("\"tasks\":").count(), 1, "strict parsers reject a repeated key: {document}");
     let output = cluster.rctl(&["exec", "s", "true"]);
     assert!(output.stderr.contains("another runtime created the container"), "{output:?}");
     cluster.ok(&["rm", "a"]);

@@ -20,7 +20,7 @@ use roster_model::{
 };
 use roster_proto::wire;
 use roster_views::{
-    node::{Load, NodeDocument, NodeView},
+    node::{Load, NodeView},
     service::{ServiceDocument, ServiceInfo},
     task::{TaskDocument, TaskView},
 };
@@ -216,6 +216,6 @@ async fn show_task(client: &mut Client, tasks: Vec<Task>, how: OutputOptions<'_>
 async fn show_node(client: &mut Client, node: Node, load: Load, how: OutputOptions<'_>) -> Result<Outcome, Error> {
     let filter = wire::Filter { node: Some(node.id.to_string()), ..Default::default() };
     let tasks = list_tasks(client, filter, false).await?;
-    let document = NodeDocument { node: NodeView::new(&node, load), tasks: tasks.iter().map(TaskView::from).collect() };
+    let document = NodeView::with_tasks(&node, load, Vec::from_iter(tasks.iter().map(TaskView::from)));
     show(how, &document, || inspect::node(&node, load, &tasks, now()))
 }
