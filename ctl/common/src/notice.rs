@@ -17,7 +17,7 @@ pub fn print(notice: Notice) {
         Notice::ContextOverridden(_) => OVERRIDDEN.call_once(warn),
         Notice::Stale(_) => warn(),
         // `eprintln` would panic on a lost terminal, before an experiment has cleaned up.
-        Notice::Image(text) => _ = writeln!(anstream::stderr(), "{BUSY}warning:{BUSY:#} {text}"),
+        Notice::Image(text) => _ = writeln!(anstream::stderr(), "{}", warning(&text)),
         Notice::PullingWithLogin(_) | Notice::RegistryBusy { .. } => {
             anstream::eprintln!("{}", clean(&notice.to_string()))
         }
