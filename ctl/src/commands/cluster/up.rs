@@ -352,11 +352,11 @@ impl Setup {
             return Ok(());
         }
         let role = if address.is_some() { "controller" } else { "agent" };
+        let controllers = access.status().await?.controllers;
         // With a use to spare, the token still exists when it is revoked.
         let uses = u32::try_from(indices.len() + 1).unwrap_or(u32::MAX);
         let request = wire::CreateTokenRequest { role: role.to_owned(), lifetime: TOKEN_LIFETIME, uses };
         let wire::CreateTokenResponse { token, view } = access.cluster().create_token(request).await?.into_inner();
-        let controllers = access.status().await?.controllers;
         let join = async |index: usize| {
             let name = &self.hosts[index].name;
             let has_controller =
