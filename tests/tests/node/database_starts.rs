@@ -135,6 +135,22 @@ fn only_a_server_that_never_listened_outside_of_loopback_starts_empty_again() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_stopped_repetition_is_discarded_although_a_crash_has_left_discarded_files() {
+    let cluster = cluster_with_image();
+    start(&cluster, "shop", "true", "");
+    assert!(!keeps_rows_after_failure(&cluster, "shop"));
+    fs::create_dir_all(cluster.path("agent/volumes/shop_data/failed-start/data")).unwrap();
+
+    cluster.ok(&["restart", "--detach", "shop/db"]);
+    wait::until("the second attempt's write", || has_rows(&cluster, "shop_data").then_some(()).ok_or("none"));
+    cluster.ok(&["stop", "shop/db"]);
+    wait::until("an empty volume", || if has_rows(&cluster, "shop_data") { Err("it has rows") } else { Ok(()) });
+    assert!(cluster.path("agent/volumes/shop_data.failed-start/data/go").exists(), "the first attempt's files stay");
+    remove_everything(cluster);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_volume_with_another_source_of_data_is_never_emptied() {
     let cluster = cluster_with_image();
     cluster.ok(&["volume", "create", "before_data"]);

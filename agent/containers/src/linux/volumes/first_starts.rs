@@ -2,8 +2,9 @@
 //! the next container would otherwise skip the remaining init scripts, and be healthy.
 //!
 //! Guarantees: a volume is emptied only if it was empty when the container started, and nothing else has used it since.
-//! Its files are kept as the volume `NAME.failed-start`, in place of those from an earlier failure. The evidence is
-//! only in memory, so a restart of the agent leaves the volumes as they are.
+//! Its files, the *remains*, are kept as the volume `NAME.failed-start`, in place of those from an earlier failure. If the
+//! same spec has failed before, and its remains are in use or more complete, the new files are discarded instead. The
+//! evidence is only in memory, so a restart of the agent leaves the volumes as they are.
 //!
 //! [`containers`](crate::linux::containers) decides whether the start has failed.
 
@@ -176,6 +177,7 @@ impl Volumes {
             }
             Ok(())
         });
+        // `None`: the volumes are busy, so they have another user and stay as they are.
         undone.unwrap_or(Ok(()))
     }
 
@@ -190,9 +192,12 @@ impl Volumes {
         let remains_home = self.home(&remains);
         // The directory has a mark if a user is reverting to it, or has given a volume this name.
         let is_in_use = self.exporting.is_in_use(&remains) || Mark::read(&remains_home).map_err(step())?.is_some();
-        if start.repeats_failure && (is_in_use || start.was_signaled() && remains_home.exists()) {
-            // The same failure has left remains that are in use, or that are more complete than a stopped attempt's.
+        // An attempt that the agent has stopped got less far than the earlier one, which failed by itself.
+        let are_remains_more_complete = start.was_signaled() && remains_home.exists();
+        if start.repeats_failure && (is_in_use || are_remains_more_complete) {
             let discarded = home.join("failed-start");
+            // The directory exists if the agent has crashed while it discarded an earlier attempt's files.
+            trash.take(&discarded).map_err(step())?;
             return move_files(&home, &discarded).and_then(|()| trash.take(&discarded)).map_err(step());
         }
         if is_in_use {
