@@ -40,7 +40,9 @@ pub(super) async fn take(api: &VolumesApi, request: wire::SnapshotRequest) -> Re
         }
         volumes.insert(existing_volume(&state, name)?, max_pause);
     }
-    let (reason, revision) = match request.stack {
+    // A snapshot from before a change to a stack is marked with the revision that the change ends. The mark is the time
+    // at which that revision was applied, not its number.
+    let (reason, revision_applied_at) = match request.stack {
         None => (CopyReason::Manual, None),
         Some(stack) => {
             let history = state.history.get(&StackName::new(stack.as_str()).map_err(invalid_id)?);
@@ -52,12 +54,12 @@ pub(super) async fn take(api: &VolumesApi, request: wire::SnapshotRequest) -> Re
         }
     };
     if let Some(label) = &request.label {
-        let copies = leftovers(&state, &Vec::from_iter(volumes.keys()), label)?;
+        let copies = find_orphaned_anonymous_copies(&state, &Vec::from_iter(volumes.keys()), label)?;
         if !copies.is_empty() {
             api.cluster.change(Command::DiscardCopies { copies, expired: false }).await?;
         }
     }
-    let request = SnapshotRequest { volumes, reason, label: request.label, revision };
+    let request = SnapshotRequest { volumes, reason, label: request.label, revision: revision_applied_at };
     api.snapshots.take(&request).await.map_err(|failure| Status::failed_precondition(failure.to_string()))
 }
 
@@ -77,19 +79,36 @@ pub(super) async fn end_default_copies(
     Ok(())
 }
 
-/// The anonymous volumes' parts of a snapshot with this label whose other parts the user has removed. They would keep the
-/// label from being used again, although the user never named them. Fails if parts of other named volumes are left too.
-fn leftovers(state: &ClusterState, requested: &[&VolumeName], label: &str) -> Result<BTreeSet<VolumeName>, Status> {
-    let mut parts = Vec::from_iter(state.volume_copies.values());
-    parts.retain(|copy| {
+/// Finds the copies of anonymous volumes that must be discarded before `label` can be used again for the `requested`
+/// volumes. The result is empty if the label is not in use.
+///
+/// A snapshot consists of one copy for each of the volumes that are mounted together. For example, if a service mounts
+/// `shop_db` and an anonymous volume, a snapshot of `shop_db` with the label `test` copies both. After
+/// `rctl volume rm shop_db.snapshot-test`, the anonymous volume's copy is orphaned: it still occupies the label,
+/// although the user never asked for it.
+///
+/// Fails if the earlier snapshot still has any copy that the user must remove explicitly.
+fn find_orphaned_anonymous_copies(
+    state: &ClusterState,
+    requested: &[&VolumeName],
+    label: &str,
+) -> Result<BTreeSet<VolumeName>, Status> {
+    let mut copies = Vec::from_iter(state.volume_copies.values());
+    copies.retain(|copy| {
         copy.reason == CopyReason::Manual
             && copy.is_restorable()
             && copy.of.snapshot(label).is_ok_and(|name| name == copy.name)
             && requested.iter().any(|name| copy.group.contains(*name))
     });
-    let names = parts.iter().map(|copy| copy.name.clone()).collect_set();
-    let has_data = |name: &VolumeName| state.owner_of(name).is_ok_and(|(node, _)| state.node_is_ready(node));
-    if parts.iter().all(|copy| copy.of.is_of_replica() && !requested.contains(&&copy.of) && has_data(&copy.of)) {
+    let names = copies.iter().map(|copy| copy.name.clone()).collect_set();
+    let is_on_ready_node = |name: &VolumeName| state.owner_of(name).is_ok_and(|(node, _)| state.node_is_ready(node));
+    // A copy may be discarded without asking only if its volume meets three conditions:
+    // - It is anonymous, which is what `is_of_replica` tests.
+    // - The request does not name it. Otherwise the user is asking for a snapshot that already exists.
+    // - Its data is on a ready node. Otherwise the copy may be all that is left of that data.
+    // If the label is not in use, `copies` is empty, so `all` is true and there is nothing to discard.
+    if copies.iter().all(|copy| copy.of.is_of_replica() && !requested.contains(&&copy.of) && is_on_ready_node(&copy.of))
+    {
         return Ok(names);
     }
     let names = Vec::from_iter(names.iter().map(VolumeName::as_str)).join(" ");
