@@ -1,4 +1,8 @@
 //! Stack revision history, and re-applying an earlier revision.
+//!
+//! A *revision* here is a stack as it was applied at one time, and has a number. The `revision` fields of file mounts
+//! and of [`FileSource::Kept`] are something else: a string that identifies one version of the content of a secret or
+//! config. This module's comments call that a *content version*.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -23,32 +27,34 @@ use crate::{
     rpc::{reply::Reply, status::invalid_id},
 };
 
-/// The history record for an apply.
+/// The history record for an apply. If the apply restores an earlier revision, as a rollback does, `reapplied_revision`
+/// is the number of that revision.
 pub(crate) fn record(
     state: &ClusterState,
     stack: &StackSpec,
     by: String,
-    again: Option<u32>,
+    reapplied_revision: Option<u32>,
 ) -> Result<Record, Status> {
-    let mut record = Record::new(stack, by, again).map_err(unreadable)?;
+    let mut record = Record::new(stack, by, reapplied_revision).map_err(unreadable)?;
     if let Some(last) = state.history.get(&stack.name).and_then(|history| history.revisions.last()) {
         record.reuse_encoding_of(&last.record);
     }
     Ok(record)
 }
 
-/// The commit of a new revision: the client's, or that of the revision number `again`.
+/// The Git commit to record for a new revision. If the apply restores the earlier revision with the number
+/// `reapplied_revision`, this is that revision's commit. Otherwise it is the commit `given` by the client.
 pub(crate) fn commit_to_record(
     state: &ClusterState,
     stack: &StackName,
     given: Option<wire::GitCommit>,
-    again: Option<u32>,
+    reapplied_revision: Option<u32>,
 ) -> Result<Option<GitCommit>, Status> {
     // A controller of the previous release would drop the field, and its state would differ.
     if state.common_protocol() < RELEASE_0_8 {
         return Ok(None);
     }
-    if let Some(number) = again {
+    if let Some(number) = reapplied_revision {
         return Ok(numbered(stack, &history(state, stack)?.revisions, number)?.record.commit.clone());
     }
     let is_valid = |id: &str| matches!(id.len(), 40 | 64) && id.bytes().all(|digit| digit.is_ascii_hexdigit());
@@ -75,6 +81,7 @@ pub(crate) fn earlier(state: &ClusterState, earlier: &wire::EarlierStack) -> Res
         number => numbered(&name, &history.revisions, number)?,
     };
     let stack = found.stack().map_err(unreadable)?;
+    // `again` prepares the stack to be reapplied: it finds the content for each of its secrets and configs.
     let mut stack = state.again(found, stack).map_err(|file| {
         Status::failed_precondition(format!("{file} of revision {} is gone: apply a file that has it", found.number))
     })?;
@@ -109,7 +116,7 @@ pub(crate) fn compare(
     let last = all.last().map_or(0, |last| last.number);
     let chosen = |number| numbered(&name, all, if number == 0 { last } else { number });
     let (before, after) = (chosen(request.before)?, chosen(request.after)?);
-    let (was, is) = (stack_with_revisions(before)?, stack_with_revisions(after)?);
+    let (was, is) = (read_stack_with_content_versions(before)?, read_stack_with_content_versions(after)?);
     let plan = StackPlan {
         base: Version(0),
         services: redaction.redact_changes(changes(Some(&was), &is)),
@@ -122,12 +129,13 @@ pub(crate) fn compare(
     Ok(wire::CompareRevisionsResponse { before: before.number, after: after.number, changes: Some(plan.into()) })
 }
 
-/// The revision's stack, in which a service's spec changes with the contents of the stack's secrets and configs.
-fn stack_with_revisions(revision: &Revision) -> Result<StackSpec, Status> {
+/// Reads the revision's stack, and fills in the content version of each mount of the stack's own secrets and configs.
+/// A comparison of two such stacks then shows a service as changed if only the content of a mounted file has changed.
+fn read_stack_with_content_versions(revision: &Revision) -> Result<StackSpec, Status> {
     let mut stack = revision.stack().map_err(unreadable)?;
     for mount in stack.services.values_mut().flat_map(|service| &mut service.task.files) {
-        if let Some(FileSource::Kept { revision }) = stack.files.get(&mount.file) {
-            mount.revision.clone_from(revision);
+        if let Some(FileSource::Kept { revision: content_version }) = stack.files.get(&mount.file) {
+            mount.revision.clone_from(content_version);
         }
     }
     Ok(stack)
@@ -161,6 +169,16 @@ pub(crate) fn previous_images(state: &ClusterState) -> Result<Vec<String>, Statu
     Ok(images)
 }
 
+/// Returns the spec that a service had before its last change of any kind, including scaling. The Docker API shows it
+/// as `PreviousSpec`. The first of these cases that applies decides the result:
+///
+/// 1. The last update failed and was rolled back automatically: there is no previous spec.
+/// 2. The last change began an update of the tasks: the rollout's rollback target.
+/// 3. The stack's history has a different spec for the service, for example after scaling: the newest such spec.
+/// 4. Otherwise: the rollback target, if the service has one.
+///
+/// `is_undo_target` in the response tells whether undoing the rollout restores the returned spec. If it does not, the
+/// client must submit the spec with `PutService`.
 pub(crate) async fn previous_spec(
     state: Arc<ClusterState>,
     id: ServiceId,
@@ -197,7 +215,8 @@ fn last_other_spec(state: &ClusterState, service: &Service) -> Result<Option<Ser
     Ok(None)
 }
 
-/// A stack's revision is recorded before the revisions of its secrets and configs are filled in.
+/// Clears the content versions of the secrets and configs that the spec mounts, so that a deployed spec can be compared
+/// with one from the history. The history records a stack before the controller fills in those content versions.
 pub(crate) fn without_revisions(mut spec: ServiceSpec) -> ServiceSpec {
     spec.task.files.iter_mut().for_each(|mount| mount.revision.clear());
     spec
@@ -242,7 +261,7 @@ fn revisions(
             } else {
                 revision.never_up.clone()
             };
-            let stack = stack_with_revisions(revision)?;
+            let stack = read_stack_with_content_versions(revision)?;
             let files = before.as_ref().map(|before| file_differences(before.files.clone(), &stack.files));
             all.push(
                 report::Revision {
