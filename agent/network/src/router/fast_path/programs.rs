@@ -3,6 +3,10 @@
 //! [`forward`] sees every packet that arrives at the router. On a cache miss it records the packet's headers and leaves
 //! the packet to the kernel. [`learn`] sees the packet again on egress, on the same CPU, and stores the difference as a
 //! cache entry. The programs of the [`shortcut`] do the same for the tunnel's headers.
+//!
+//! The router's nftables rules, which run between the two programs, decide which packets are cacheable. They mark a
+//! packet of a busy, established TCP connection by setting the upper half of its priority to [`OFFERED`]. [`learn`]
+//! ignores packets without that priority.
 
 pub(super) mod shortcut;
 
@@ -87,6 +91,8 @@ const ARRIVED_BY: Place = Place(PACKET, 36);
 const INTERFACE: Place = Place(PACKET, 40);
 const SEGMENT_SIZE: Place = Place(PACKET, 176);
 
+/// The value that the last successful map lookup found: in [`Maps::flows`] after [`find_entry`], and in
+/// [`Maps::missed`] after [`find_missed`].
 const ENTRY: Place = Place(Register(7), 0);
 const LENGTH: Register = Register(8);
 const NEXT_INTERFACE: Register = Register(9);
@@ -100,7 +106,14 @@ const FIN_SYN_RST: i32 = 0b111;
 /// TC_ACT_UNSPEC and TC_ACT_SHOT of linux/pkt_cls.h. With TC_ACT_UNSPEC, other filters still run.
 const GO_ON: i32 = -1;
 const DROP: i32 = 2;
-/// BPF_F_PSEUDO_HDR.
+/// BPF_ANY: a map update creates the entry or replaces an existing one.
+const CREATE_OR_REPLACE: i32 = 0;
+/// The `flags` argument of a helper, with no flag set.
+const NO_FLAGS: i32 = 0;
+/// The width in bytes of the changed field, which the checksum helpers take in the lowest bits of their flags.
+const FIELD_WIDTH_U16: i32 = 2;
+const FIELD_WIDTH_U32: i32 = 4;
+/// BPF_F_PSEUDO_HDR: the changed field is part of TCP's pseudo-header, as the IP addresses are.
 const IN_PSEUDO_HEADER: i32 = 0x10;
 
 #[derive(Clone, Copy, Debug)]
@@ -122,20 +135,31 @@ pub(super) enum Redirect {
 /// The ingress program. `to_host`: the router's interface toward the host.
 pub(super) fn forward(maps: Maps<'_>, redirect: Redirect, to_host: u32) -> Vec<Instruction> {
     let (mut code, [mut outdated, mut missed, mut end]) = (begin(), <[Label; 3]>::default());
+    // The steps pass their results to each other in shared registers and stack slots, so their order matters.
+    // A packet that the shortcut has handed over is already rewritten, and leaves the program in the first step.
     shortcut::take_over(&mut code);
+    // `read_headers` fills HEADERS and LENGTH. `find_entry` reads both, fills KEY and sets ENTRY.
     read_headers(&mut code, 0, &mut end);
     find_entry(&mut code, maps, At(U32, INTERFACE), &mut missed, &mut outdated);
+    // Both steps copy from ENTRY. `read_entry` must be the second, because it ends by checking that the entry still
+    // belongs to KEY. It puts the outgoing addresses and ports into HEADERS, and sets NEXT_INTERFACE.
     shortcut::read_entry(&mut code, &mut end);
     read_entry(&mut code, &mut end);
+    // `write_headers` takes the old addresses and ports from KEY, and the new ones from HEADERS.
     write_headers(&mut code, &mut end);
+    // `encapsulate` wraps the rewritten packet in the outer headers that `shortcut::read_entry` copied, and exits. If
+    // it leaves the packet as it is, `send` redirects the packet to NEXT_INTERFACE.
     shortcut::encapsulate(&mut code, to_host);
     send(&mut code, redirect);
 
     code.place(outdated);
     forget_entry(&mut code, maps);
     code.place(missed);
+    // From here on, ENTRY points to this CPU's partial entry in `maps.missed`, no longer into `maps.flows`.
     find_missed(&mut code, maps, &mut end);
     code.copy(ENTRY, KEY, KEY_SIZE as i16);
+    // `shortcut::learn` adds outer headers to the partial entry only if its output interface is the tunnel. Zero is no
+    // interface, so that program skips the entry until `learn` has replaced the previous packet's remaining fields.
     code.store(U32, ENTRY.plus(entry::OUT_INTERFACE), Number(0));
     code.copy(ENTRY.plus(entry::NUMBERS), HEADERS.plus(header::NUMBERS), NUMBERS_SIZE);
     code.place(end);
@@ -226,8 +250,9 @@ fn read_entry(code: &mut Assembler, gone: &mut Label) {
     jump_unless_same(code, KEY, ENTRY, KEY_SIZE as i16, gone);
 }
 
+/// Stores [`ENTRY`] in the cache. An entry starts with its key, so its address serves as both the key and the value.
 fn keep_entry(code: &mut Assembler, maps: Maps<'_>) {
-    code.call(Helper::MapUpdate, &[Map(maps.flows), AddressOf(ENTRY), AddressOf(ENTRY), Number(0)]);
+    code.call(Helper::MapUpdate, &[Map(maps.flows), AddressOf(ENTRY), AddressOf(ENTRY), Number(CREATE_OR_REPLACE)]);
 }
 
 /// Deletes the entry when a packet takes the normal path. Otherwise later packets would overtake it, and a new
@@ -239,25 +264,39 @@ fn forget_entry(code: &mut Assembler, maps: Maps<'_>) {
 /// Writes [`HEADERS`] into the packet with a decremented TTL, and updates the checksums for the differences from
 /// [`KEY`]. Only the first write can fail, when memory is short.
 fn write_headers(code: &mut Assembler, untouched: &mut Label) {
+    /// A TTL of 1 in the 16-bit word that the TTL shares with the protocol.
     const ONE_HOP: u16 = 0x0100_u16.to_be();
+    /// The offset of the word with both ports, which follows the two addresses.
     const PORTS: i16 = header::TCP - header::ENDS;
+    const PACKET_START: i32 = 0;
     code.set(RESULT, At(U8, HEADERS.plus(header::TTL)));
     code.compute(RESULT, Add, Number(-1));
     code.store(U8, HEADERS.plus(header::TTL), In(RESULT));
-    code.call(Helper::StoreBytes, &[In(PACKET), Number(0), AddressOf(HEADERS), Number(header::SIZE), Number(0)]);
+    code.call(
+        Helper::StoreBytes,
+        &[In(PACKET), Number(PACKET_START), AddressOf(HEADERS), Number(header::SIZE), Number(NO_FLAGS)],
+    );
     code.jump_if(In(RESULT), Differs, Number(0), untouched);
 
     let (ip, tcp) = (Number(header::IP_CHECKSUM), Number(header::TCP_CHECKSUM));
-    code.call(Helper::ReplaceInIpChecksum, &[In(PACKET), ip, Number(ONE_HOP.into()), Number(0), Number(2)]);
+    // The checksum helpers take a field's old and new value, but only the difference matters. So a change of the TTL
+    // from 1 to 0 stands for any decrement.
+    code.call(
+        Helper::ReplaceInIpChecksum,
+        &[In(PACKET), ip, Number(ONE_HOP.into()), Number(0), Number(FIELD_WIDTH_U16)],
+    );
     for word in (0..ENDS_SIZE).step_by(4) {
         let (old, new) = (At(U32, KEY.plus(entry::IN_ENDS + word)), At(U32, HEADERS.plus(header::ENDS + word)));
         let mut same = Label::default();
         code.jump_if(old, Equal, new, &mut same);
         if word == PORTS {
-            code.call(Helper::ReplaceInTcpChecksum, &[In(PACKET), tcp, old, new, Number(4)]);
+            code.call(Helper::ReplaceInTcpChecksum, &[In(PACKET), tcp, old, new, Number(FIELD_WIDTH_U32)]);
         } else {
-            code.call(Helper::ReplaceInTcpChecksum, &[In(PACKET), tcp, old, new, Number(4 | IN_PSEUDO_HEADER)]);
-            code.call(Helper::ReplaceInIpChecksum, &[In(PACKET), ip, old, new, Number(4)]);
+            code.call(
+                Helper::ReplaceInTcpChecksum,
+                &[In(PACKET), tcp, old, new, Number(FIELD_WIDTH_U32 | IN_PSEUDO_HEADER)],
+            );
+            code.call(Helper::ReplaceInIpChecksum, &[In(PACKET), ip, old, new, Number(FIELD_WIDTH_U32)]);
         }
         code.place(same);
     }
@@ -273,11 +312,11 @@ fn send(code: &mut Assembler, redirect: Redirect) {
     if redirect == Redirect::ToPeer {
         let mut other = Label::default();
         jump_unless_to_container(code, &mut other);
-        code.call(Helper::RedirectToPeer, &[In(NEXT_INTERFACE), Number(0)]);
+        code.call(Helper::RedirectToPeer, &[In(NEXT_INTERFACE), Number(NO_FLAGS)]);
         code.exit();
         code.place(other);
     }
-    code.call(Helper::Redirect, &[In(NEXT_INTERFACE), Number(0)]);
+    code.call(Helper::Redirect, &[In(NEXT_INTERFACE), Number(NO_FLAGS)]);
     code.exit();
 }
 
