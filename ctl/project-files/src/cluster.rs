@@ -23,13 +23,18 @@ use crate::mounts::StoredMount;
 /// A controller waits only briefly for the nodes, which a busy host can miss.
 const LOCATE_ATTEMPTS: usize = 3;
 
+/// The name that stands for a volume's node if the controller has not reported it. A request for the volume's files
+/// with this empty name lets the controller choose a node that has them.
+const UNKNOWN_NODE: String = String::new();
+
 #[derive(Debug, Default)]
 pub struct Cluster {
     /// The stack's services.
     pub deployed: BTreeMap<ServiceName, ServiceSpec>,
     /// Those of them that have run to completion.
     pub finished: BTreeSet<ServiceName>,
-    /// Each with the nodes that have its data. An empty name stands for a node that the controller does not name.
+    /// The stack's volumes, each with the nodes that have its data. An empty list means that no node has data yet. A
+    /// list with only an empty name (`UNKNOWN_NODE`) means that the controller has not reported the nodes.
     pub volumes: BTreeMap<VolumeName, Vec<String>>,
     /// There are nodes, but none has responded.
     pub(crate) are_all_silent: bool,
@@ -39,6 +44,8 @@ pub struct Cluster {
 
 #[derive(Debug, Default)]
 pub struct Nodes {
+    /// For each requested path, the nodes that have files at that path on their own file system. A node that has not
+    /// responded is not listed. If no node has files at a path, its entry is absent or empty.
     pub(crate) with_files: BTreeMap<PathBuf, BTreeSet<String>>,
     /// The sources that may hold what a container wrote.
     pub written: BTreeSet<PathBuf>,
@@ -54,7 +61,7 @@ impl Cluster {
         let mut this = Self::default();
         for view in service_list::listed(client, false).await? {
             if view.id.stack == loaded.stack.name && !view.removing && view.one_off.is_none() {
-                this.volumes.extend(view.spec.task.project_volumes().map(|name| (name.clone(), vec![String::new()])));
+                this.volumes.extend(view.spec.task.project_volumes().map(|name| (name.clone(), vec![UNKNOWN_NODE])));
                 this.finished.extend((view.finished > 0).then(|| view.id.name.clone()));
                 this.deployed.insert(view.id.name, view.spec);
             }
@@ -72,7 +79,7 @@ impl Cluster {
         };
         let Some(mut found) = locate(roster_client::volumes(options).await?, request).await? else { return Ok(this) };
         for name in &found.volumes {
-            let nodes = found.volume_nodes.remove(name).map_or_else(|| vec![String::new()], |list| list.nodes);
+            let nodes = found.volume_nodes.remove(name).map_or_else(|| vec![UNKNOWN_NODE], |list| list.nodes);
             this.volumes.extend(name.parse().ok().map(|name| (name, nodes)));
         }
         this.are_all_silent = found.responded.is_empty() && !found.silent.is_empty();
@@ -97,7 +104,10 @@ impl Cluster {
         }
     }
 
-    /// Whether the mount was deployed before its absolute path counted as a project file.
+    /// Whether the service is already deployed with this mount as a plain path on the node, not as a project file.
+    ///
+    /// Release 0.7.0 deployed every absolute path outside the project directory that way. Later releases treat some of
+    /// those paths as project files, but leave a mount that is already deployed as it is.
     pub(crate) fn has_as_node_path(&self, ProjectMount { mount, is_absolute_outside, .. }: &ProjectMount) -> bool {
         *is_absolute_outside
             && self.deployed_source(mount) == Some(&mount.source)
@@ -136,7 +146,10 @@ fn has_own_files(directory: &Path) -> bool {
 impl Nodes {
     /// `checkout` was among the requested paths. `None` if no node has responded.
     pub fn new(mut found: wire::LocateFilesResponse, checkout: &Path) -> Option<Self> {
-        // Once `./data` was created on a node, `.` exists there too. A directory that only groups such sources is the same.
+        // When an agent creates a missing bind mount source such as `./data`, it creates the parent `.` too. The node
+        // then reports `.` as having files, although it lacks the project's files in it, so it must not be listed.
+        // The exception is a local directory with no files directly in it, such as a `./volumes` that holds only the
+        // sources `./volumes/db` and `./volumes/cache`. The node lacks no file of that directory, so it stays listed.
         for (path, lacking) in found.with_only_created.iter().filter(|(path, _)| has_own_files(path.as_ref())) {
             if let Some(list) = found.with_files.get_mut(path) {
                 list.nodes.retain(|node| !lacking.nodes.contains(node));
