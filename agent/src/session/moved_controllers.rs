@@ -124,7 +124,7 @@ impl<S> Sessions<S> {
         candidates
     }
 
-    /// The same port at this host's source address. `None` if the host still has the IP address in `address`.
+    /// The same port at this host's source address. `None` unless `address` has an IPv4 address that the host has lost.
     fn replace_lost_ip(&self, address: &str) -> Option<String> {
         let lost = address.parse::<SocketAddrV4>().ok().filter(|address| is_lost(*address.ip()))?;
         Some(SocketAddrV4::new(self.source_address()?, lost.port()).to_string())

@@ -335,7 +335,8 @@ impl NameResolver {
         containers.find(|container| container.name.as_str() == name).map(|container| container.id.to_string())
     }
 
-    /// Rewrites `name` if it is ambiguous. Adds a warning if it means a service of another stack.
+    /// Rewrites `name` if it could reach the wrong object. Refuses it, or adds a warning, if it means another stack or one
+    /// of its services.
     fn qualify_name(&self, name: &mut String, warnings: &mut BTreeMap<String, String>) -> Result<(), Error> {
         let Self { ref project, ref deployed, is_in_project, access, is_run, is_removal, .. } = *self;
         let service = service_name(name);

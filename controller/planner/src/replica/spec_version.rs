@@ -96,9 +96,9 @@ fn is_worth_keeping(state: &ClusterState, service: &Service, last: &Task) -> boo
     // A task that waits out a restart delay has no node yet, and counts one more failure than the task before it. It is
     // skipped, so that the result does not change during that delay.
     let last_placed = state.tasks_in(&service.id, &last.slot).rfind(|task| task.node.is_some());
-    let has_few_failures = last_placed.is_some_and(|task| Failures::before(task) != Failures::Several);
+    let was_placed_with_few_failures = last_placed.is_some_and(|task| Failures::before(task) != Failures::Several);
     let was_scaled_away = matches!(last.desired, Desired::Stop(StopReason::ScaledDown | StopReason::Removed));
-    has_few_failures && !was_scaled_away && !service.rollout.goes_back()
+    was_placed_with_few_failures && !was_scaled_away && !service.rollout.goes_back()
 }
 
 /// The version that follows `last` while the update is held as failed. A replica that works keeps its version. One that

@@ -164,9 +164,9 @@ pub fn cycles<'a>(services: &BTreeMap<&'a ServiceName, &'a ServiceSpec>) -> Vec<
         }
         visits.insert(root, Visit::OnPath(0));
         let mut path = vec![(root, spec.comes_after())];
-        while let Some((name, unvisited)) = path.last_mut() {
+        while let Some((name, remaining)) = path.last_mut() {
             let name = *name;
-            let Some(next) = unvisited.next() else {
+            let Some(next) = remaining.next() else {
                 visits.insert(name, Visit::Finished);
                 path.pop();
                 continue;
