@@ -192,7 +192,7 @@ impl Volumes {
         let remains_home = self.home(&remains);
         // The directory has a mark if a user is reverting to it, or has given a volume this name.
         let is_in_use = self.exporting.is_in_use(&remains) || Mark::read(&remains_home).map_err(step())?.is_some();
-        // An attempt that the agent has stopped got less far than the earlier one, which failed by itself.
+        // The agent has interrupted this attempt, so it may have written less than the earlier one.
         let are_remains_more_complete = start.was_signaled() && remains_home.exists();
         if start.repeats_failure && (is_in_use || are_remains_more_complete) {
             let discarded = home.join("failed-start");
