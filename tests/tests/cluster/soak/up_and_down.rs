@@ -32,8 +32,8 @@ pub(super) fn run(cluster: &TestCluster) {
         for _ in 0..2 {
             retry(cluster, &["-f", &file, "up", "-d", "--scale", "app=1"]);
             assert_eq!(cluster.ok(&["exec", "habits/app", "cat", "/data/log"]), "migrated\n".repeat(deployments));
-            until_listed(cluster, "the seeder to finish", &["services", "habits/seed"], |services| {
-                services.iter().any(|service| service["state"] == "finished")
+            until_listed(cluster, "the seeder to finish", &["services", "habits"], |services| {
+                services.iter().any(|service| service["service"] == "seed" && service["state"] == "finished")
             });
             assert_eq!(cluster.ok(&["exec", "habits/app", "cat", "/data/seeds"]), "seeded\n".repeat(deployments));
         }
