@@ -94,6 +94,9 @@ pub fn why(known: &Known, now: Timestamp) -> String {
     if known.revision.is_some() || !known.events.is_empty() {
         let _ = writeln!(out, "\n{STRONG}What led to this{STRONG:#}");
     }
+    let is_before_revision = |event: &Event| known.revision.as_ref().is_some_and(|revision| event.at < revision.at);
+    let (before_revision, since_revision) = known.events.split_at(known.events.partition_point(is_before_revision));
+    events(&mut out, before_revision, now);
     if let Some(revision) = &known.revision {
         let _ = writeln!(
             out,
@@ -105,7 +108,7 @@ pub fn why(known: &Known, now: Timestamp) -> String {
             clean(&summary(revision, FIELDS))
         );
     }
-    events(&mut out, &known.events, now);
+    events(&mut out, since_revision, now);
     // For a single replica, no service line precedes the first blank line.
     out.trim_start_matches('\n').to_owned()
 }

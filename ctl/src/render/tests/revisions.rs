@@ -84,7 +84,11 @@ fn what_was_applied_and_what_came_of_it() {
         services: vec![view],
         tasks,
         revision: Some(revisions[1].clone()),
-        events: vec![event("hello/web is updated", None), event("web.4 failed", Some(Cause::Exited { code: 3 }))],
+        events: vec![
+            Event { at: before(200), ..event("hello/web is created", None) },
+            event("hello/web is updated", None),
+            event("web.4 failed", Some(Cause::Exited { code: 3 })),
+        ],
         ..roster_views::why::Known::default()
     };
     insta::assert_snapshot!("why", plain(&why::why(&known, NOW)));
