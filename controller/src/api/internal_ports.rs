@@ -3,19 +3,19 @@
 use roster_controller_core::state::ClusterState;
 use roster_model::{
     id::{NetworkName, ServiceId},
-    spec::{Port, StackSpec, TaskSpec},
+    spec::{Port, StackSpec},
 };
 use tonic::Status;
 
 /// A new service may have unused `ports` on internal networks, as in Docker.
 pub(super) fn refuse_closing(state: &ClusterState, stack: &StackSpec) -> Result<(), Status> {
-    let was_internal = |name: &NetworkName| state.networks.get(name).is_some_and(|network| network.spec.internal);
+    let was_internal = |name: &NetworkName| state.is_internal_network(name);
     let is_internal = |name: &NetworkName| stack.networks.get(name).map_or(was_internal(name), |spec| spec.internal);
-    for (name, spec) in stack.services.iter().filter(|(_, spec)| has_only_networks(&spec.task, is_internal)) {
+    for (name, spec) in stack.services.iter().filter(|(_, spec)| spec.task.has_only_networks(is_internal)) {
         let id = ServiceId::new(stack.name.clone(), name.clone());
         let Some(deployed) = state.services.get(&id).filter(|service| !service.removing) else { continue };
         let before = &deployed.spec.task;
-        if has_only_networks(before, was_internal) {
+        if before.has_only_networks(was_internal) {
             continue;
         }
         let is_served = |port: &&Port| before.ports.iter().any(|served| served.target == port.target);
@@ -28,9 +28,4 @@ pub(super) fn refuse_closing(state: &ClusterState, stack: &StackSpec) -> Result<
         }
     }
     Ok(())
-}
-
-/// Whether the task has networks, and all of them meet the condition.
-fn has_only_networks(task: &TaskSpec, condition: impl Fn(&NetworkName) -> bool) -> bool {
-    !task.networks.is_empty() && task.networks.iter().all(|connection| condition(&connection.network))
 }

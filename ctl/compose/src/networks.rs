@@ -75,15 +75,13 @@ pub(super) fn resolve(
 
 /// Warns about published ports on a service with only internal networks, which cannot be reached from outside.
 fn warn_of_internal_ports(context: &mut Context<'_>, fields: &Fields<'_>, service: &ServiceSpec, declared: &Declared) {
-    let is_internal = |connection: &Connection| {
-        let mut specs = declared.values().filter(|(name, _)| *name == connection.network);
+    let is_internal = |network: &NetworkName| {
+        let mut specs = declared.values().filter(|(name, _)| name == network);
         specs.any(|(_, spec)| spec.as_ref().is_some_and(|spec| spec.internal))
     };
-    let networks = &service.task.networks;
     if let Some(ports) = fields.entry("ports")
         && !service.task.ports.is_empty()
-        && !networks.is_empty()
-        && networks.iter().all(is_internal)
+        && service.task.has_only_networks(is_internal)
     {
         let message = "`ports` has no effect: the service is only on internal networks";
         context.warning(ports.key_span, message).help("put it on another network as well, such as `default`");

@@ -20,7 +20,9 @@ pub fn addresses(view: &ServiceView, replica: Option<&Task>, nodes: &[Node]) -> 
     let mut addresses: Vec<String> = routes.collect();
     // A port in host mode is open only on a replica's node.
     let node_id = replica.and_then(|task| task.node.as_ref());
-    if let Some(node) = nodes.iter().find(|node| Some(&node.id) == node_id) {
+    if let Some(node) = nodes.iter().find(|node| Some(&node.id) == node_id)
+        && !view.assessment.is_internal
+    {
         addresses.extend(view.ports.iter().take(MAX_PORTS).map(|port| address(port, node)));
     }
     addresses

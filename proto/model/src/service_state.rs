@@ -84,6 +84,9 @@ pub struct Assessment {
     /// The port that its routes used before its last update, which they keep if it listens on several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub earlier_route_port: Option<u16>,
+    /// It is only on internal networks, so its published ports cannot be reached.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_internal: bool,
 }
 
 impl Assessment {

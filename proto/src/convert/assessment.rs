@@ -35,6 +35,7 @@ impl From<Assessment> for wire::Assessment {
             health_warnings: it.health_warnings,
             closed_ports: it.closed_ports,
             earlier_route_port: it.earlier_route_port.map(u32::from),
+            is_internal: it.is_internal,
         }
     }
 }
@@ -64,6 +65,7 @@ impl TryFrom<wire::Assessment> for Assessment {
                 .earlier_route_port
                 .map(|number| super::port("earlier_route_port", number))
                 .transpose()?,
+            is_internal: it.is_internal,
         })
     }
 }

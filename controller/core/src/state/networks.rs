@@ -355,6 +355,10 @@ impl ClusterState {
         self.specs_in_force(service).any(|spec| is_attached(spec) || is_guest(spec))
     }
 
+    pub fn is_internal_network(&self, name: &NetworkName) -> bool {
+        self.networks.get(name).is_some_and(|network| network.spec.internal)
+    }
+
     pub fn network_info(&self, network: &Network) -> NetworkInfo {
         let is_member = |service: &&Arc<Service>| self.specs_in_force(service).any(|spec| !spec.networks.is_empty());
         let users = self.services_on(&network.name).filter(is_member);

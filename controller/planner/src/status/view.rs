@@ -70,6 +70,8 @@ impl ServiceViews {
         }
         view.assessment.closed_ports = super::closed_ports::closed_ports(&builder.state, service);
         view.assessment.earlier_route_port = service.earlier_detected_port;
+        view.assessment.is_internal =
+            service.spec.task.has_only_networks(|name| builder.state.is_internal_network(name));
         view.assessment.health_warnings.extend(moved_route_warnings(&builder.state, service));
         view.assessment.data_warnings = super::data_remedies::data_remedies(&builder.state, service, builder.clock.now);
         view.assessment.data_warnings.extend(super::data_warnings::data_warnings(&builder.state, service));

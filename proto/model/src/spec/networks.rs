@@ -7,7 +7,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::is_default;
+use super::{TaskSpec, is_default};
 use crate::{
     id::{NetworkName, ServiceName},
     subnet::Subnet,
@@ -16,6 +16,13 @@ use crate::{
 
 /// The Compose key of the network for services that name none.
 pub const DEFAULT_NETWORK: &str = "default";
+
+impl TaskSpec {
+    /// Whether the task has networks, and all of them meet the condition.
+    pub fn has_only_networks(&self, condition: impl Fn(&NetworkName) -> bool) -> bool {
+        !self.networks.is_empty() && self.networks.iter().all(|connection| condition(&connection.network))
+    }
+}
 
 /// The desired settings of a network. The controller chooses unset values once and keeps them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -67,7 +67,9 @@ fn a_mistake_removes_no_route_port_snapshots_or_schedule() {
         format!("  worker: {{image: roster-hello, {IDLE}, x-scheduler: fifo, ports: ['81'], networks: [back]}}");
     let edited = without_ports.replace(route, "x-route: ${UNSET_SITE_URL:-}");
     project.write("compose.yaml", &edited.replace("volumes: {data", &format!("{worker}\nvolumes: {{data")));
-    project.ok("apply --settle=0s");
+    let applied = project.rctl("apply --settle=0s");
+    assert!(applied.code == 0 && applied.stderr.contains("`ports` has no effect"), "{applied:?}");
+    assert!(!applied.stderr.contains("\n  worker: ") && !applied.stderr.contains("worker.1 is up: "), "{applied:?}");
     assert!(!project.ok("services").contains("shop.example"));
     project.ok("down -v");
     cluster.down();
