@@ -1,5 +1,8 @@
 //! For the Dockerfiles in `tests/dockerfiles`, `rctl build` gives the same result as Debian's docker.io: files, modes,
 //! owners and settings.
+//!
+//! Debian 12's BuildKit differs from current ones in two cases, which `images::files` tests instead: it does not apply
+//! `--chmod` to the directories that a step creates, and `COPY --from` omits named pipes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
